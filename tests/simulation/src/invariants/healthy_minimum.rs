@@ -60,6 +60,9 @@ impl Invariant for HealthyMinimum {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let Event::Applied { index, n, proposal, before, after, .. } = *event else { return Ok(()) };
         let Command::Plan(plan) = &proposal.command else { return Ok(()) };
+        if plan.is_empty() {
+            return Ok(()); // it asks whether the log takes entries, also while a real plan is on its way
+        }
         if (index, n) <= self.newest {
             return Ok(()); // other servers apply the same
         }
