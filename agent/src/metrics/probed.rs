@@ -9,10 +9,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Longest time an open may take. One that hangs leaves its thread behind.
 const OPEN_MAX: Duration = Duration::from_secs(10);
+/// Pause between two looks at a lock that another one holds.
+const LOCK_LOOK: Duration = Duration::from_millis(10);
 /// What a damaged database is renamed to, beside it. One is kept of all that lie there.
 const ASIDE: &str = "damaged";
 
@@ -40,6 +42,7 @@ pub enum OpenError {
 
 /// Opens or makes the database at `path`. Blocking.
 pub fn open(path: &Path, cache: u64) -> Result<sled::Db, OpenError> {
+    wait_for_lock(path);
     match probe(path, cache) {
         Ok(db) => Ok(db),
         Err(damage) => {
@@ -70,6 +73,17 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
             Err(Damage::Panic(text.unwrap_or("without a message").to_owned()))
         }
     }
+}
+
+/// The lock outlives who had the database open: sled's threads end later, and so may a child between its fork and its exec. sled tells of
+/// that as it does of damage.
+fn wait_for_lock(path: &Path) {
+    let Ok(file) = fs::File::open(path.join("db")) else { return };
+    let end = Instant::now() + OPEN_MAX;
+    while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < end {
+        thread::sleep(LOCK_LOOK);
+    }
+    let _ = file.unlock(); // not left to its closing, for the same reason
 }
 
 fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
@@ -135,6 +149,19 @@ mod tests {
         filled(&path);
         assert_eq!(open(&path, 1 << 20).unwrap().len(), 500);
         assert!(!path.with_file_name(ASIDE).exists());
+    }
+
+    #[test]
+    fn one_that_is_still_locked_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        filled(&path);
+        let holder = open(&path, 1 << 20).unwrap();
+        let (done, opened) = mpsc::channel();
+        thread::spawn(move || done.send(open(&path, 1 << 20).unwrap().len()));
+        assert!(opened.recv_timeout(20 * LOCK_LOOK).is_err(), "it was taken for damaged");
+        drop(holder);
+        assert_eq!(opened.recv(), Ok(500));
     }
 
     #[test]
