@@ -151,6 +151,16 @@ fn kernel(group: &Group, v1: &str, v2: &str) -> String {
     found.unwrap_or_else(|| panic!("neither {v1} nor {v2}")).trim().to_owned()
 }
 
+/// Whether this kernel still has the soft limit of v1: a newer one takes any value and keeps none.
+fn keeps_soft_limits(owner: &Owner) -> bool {
+    let group = owner.root.create("soft", &Limits::default()).unwrap();
+    let mut files = group.procs_files().into_iter().map(|procs| procs.with_file_name("memory.soft_limit_in_bytes"));
+    let keeps = |file: PathBuf| fs::write(&file, MIB.to_string()).is_ok() && fs::read_to_string(&file).unwrap().trim() == MIB.to_string();
+    let kept = files.find(|file| file.exists()).is_some_and(keeps);
+    group.delete().unwrap();
+    kept
+}
+
 fn gone(pid: u32) -> bool {
     optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z' || state == 'X')
 }
@@ -179,13 +189,14 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
         memory_request: Some(request),
         pids: Some(pids),
     };
+    let keeps_requests = owner.version() == Version::V2 || keeps_soft_limits(&owner);
     let first = limits(500, 64 * MIB, 32 * MIB, 100);
     let group = owner.root.create("resized", &first).unwrap();
     let run = Run::start(&group, "sleep", None);
     let pid = run.pid();
     for wanted in [first, limits(1500, 256 * MIB, 64 * MIB, 300), limits(100, 32 * MIB, 16 * MIB, 20)] {
         group.resize(&wanted).unwrap();
-        assert_eq!(group.read_back(), wanted);
+        assert_eq!(group.read_back(), Limits { memory_request: wanted.memory_request.filter(|_| keeps_requests), ..wanted });
         // And not only by our own reading.
         let Limits { cpu_millicores: Some(cpu), memory_limit: Some(limit), memory_request: Some(request), pids: Some(pids) } = wanted
         else {
@@ -205,7 +216,9 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
             }
         }
         assert_eq!(kernel(&group, "memory.limit_in_bytes", "memory.max"), limit.to_string());
-        assert_eq!(kernel(&group, "memory.soft_limit_in_bytes", "memory.low"), request.to_string());
+        if keeps_requests {
+            assert_eq!(kernel(&group, "memory.soft_limit_in_bytes", "memory.low"), request.to_string());
+        }
         assert_eq!(kernel(&group, "pids.max", "pids.max"), pids.to_string());
     }
     assert_eq!(run.pid(), pid);

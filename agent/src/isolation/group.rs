@@ -28,6 +28,8 @@ const QUOTA_MIN_USEC: u64 = 1000;
 /// v2: this part below its limit the kernel begins to take back what it can, and slows the group down a little, so that a peak
 /// is not at once a kill and want of memory shows before. Narrow: a leak is to end, not to crawl.
 const HIGH_BELOW: u64 = 64;
+/// v1 says that there is no limit with the largest number of whole pages, which is above this whatever their size.
+const V1_UNLIMITED: u64 = 1 << 62;
 /// Tries and pause while a killed group empties; an uninterruptible process may outlast them.
 const TRIES: u32 = 400;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -226,12 +228,17 @@ impl Group {
             // Half a workload is no workload: the kernel kills all of it together.
             write(&self.need("memory", "", "memory.oom.group")?, "1")?;
         }
-        if let Some(request) = request {
-            let path = self.need("memory", "memory.soft_limit_in_bytes", "memory.low")?;
-            let wanted = request.min(limit) & !4095;
-            confirm(&path, &wanted.to_string(), controller.set_soft_limit(wanted as i64))?; // at most `bytes`
+        let Some(wanted) = request.map(|request| request.min(limit) & !4095) else { return Ok(()) };
+        let written = controller.set_soft_limit(wanted as i64); // at most `bytes`
+        // The soft limit of v1 is a hint, and newer kernels take it and keep none. Nothing is less limited without it.
+        if self.version == Version::V1 && self.memory_request().is_none() {
+            return Ok(());
         }
-        Ok(())
+        confirm(&self.need("memory", "memory.soft_limit_in_bytes", "memory.low")?, &wanted.to_string(), written)
+    }
+
+    fn memory_request(&self) -> Option<u64> {
+        number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?).filter(|bytes| *bytes < V1_UNLIMITED)
     }
 
     /// v2: where v1 refuses a limit below what is in use, v2 kills to reach it. A resize must not: what can be given
@@ -285,7 +292,7 @@ impl Group {
         Limits {
             cpu_millicores: cpu.map(|(quota, period)| (quota * 1000 / period.max(1)) as u32),
             memory_limit: read(self.file("memory", "memory.limit_in_bytes", "memory.max")),
-            memory_request: read(self.file("memory", "memory.soft_limit_in_bytes", "memory.low")),
+            memory_request: self.memory_request(),
             pids: read(self.file("pids", "pids.max", "pids.max")).and_then(|n| u32::try_from(n).ok()),
         }
     }

@@ -36,7 +36,7 @@ pub struct Limits {
     pub cpu_millicores: Option<u32>,
     /// Bytes above which the kernel kills.
     pub memory_limit: Option<u64>,
-    /// Bytes the kernel takes last when the host is short.
+    /// Bytes the kernel takes last when the host is short. Newer kernels keep this on cgroup v2 only.
     pub memory_request: Option<u64>,
     /// Most processes and threads.
     pub pids: Option<u32>,

@@ -168,7 +168,8 @@ impl Enforcer {
         let found = group.read_back();
         // What is not limited here is whatever it is.
         (wanted.cpu_millicores.is_none() || wanted.cpu_millicores == found.cpu_millicores)
-            && (wanted.memory_limit.is_none() || (wanted.memory_limit, wanted.memory_request) == (found.memory_limit, found.memory_request))
+            && (wanted.memory_limit.is_none() || wanted.memory_limit == found.memory_limit)
+            && wanted.memory_request.zip(found.memory_request).is_none_or(|(wanted, found)| wanted == found)
             && (wanted.pids.is_none() || wanted.pids == found.pids)
             && (resources.io.is_unlimited() || self.disk.as_ref().is_ok_and(|disk| group.io_limits(disk) == resources.io))
     }
