@@ -179,7 +179,7 @@ fn replay_planted(own: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Re
         Ok(good)
     };
     std::thread::scope(|scope| -> anyhow::Result<bool> {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(&replay)).collect();
+        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(replay)).collect();
         let mut good = true;
         for worker in workers {
             good &= worker.join().expect("it only waits for processes")?;
