@@ -50,6 +50,12 @@ pub const ROUTERS_MAX_WAIT: Span = Span::secs(2);
 /// Time that nodes have to get an artifact; an image has its `pull_timeout`.
 const ARTIFACT_TIME: Span = Span::secs(300);
 
+/// Whether the copies of a slot have given up on [`RESTARTS_MAX`] nodes, the last of them in this deployment.
+pub(crate) fn failed_too_often(state: &State, deployment: &Deployment, slot: u32) -> bool {
+    let failures = state.failures.get(&(deployment.key.clone(), slot)).and_then(|f| f.of(deployment.release));
+    failures.is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= deployment.created_at)
+}
+
 /// When a deployment has been without progress for too long. What its nodes take to get what it runs from is not held
 /// against it.
 pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {

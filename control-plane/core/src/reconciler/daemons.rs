@@ -12,7 +12,7 @@ use optimus_common::reason::Refusal;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
 use super::{ENDED_KEPT, Pass, answers, keeps_before, over_at, retry_at};
-use crate::deployments::{RESTARTS_MAX, deadline_at, may_adopt};
+use crate::deployments::{RESTARTS_MAX, deadline_at, failed_too_often, may_adopt};
 use crate::scheduler::{self, Ask, suits};
 use crate::state::{Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload};
 
@@ -283,10 +283,10 @@ impl<'a> Pass<'a> {
 
     fn why_failed(&self, workload: &Workload, deployment: &Deployment, hopeless: bool) -> Reason {
         let of_this = |a: &&Arc<Alloc>| a.release == deployment.release && !a.is_ready();
-        let told = |a: &Arc<Alloc>| Some((a.name(), a.status.as_ref()?.reason.clone().filter(|r| !r.is_calm())?));
-        let worst = self.state.allocs_of(&workload.key).filter(of_this).find_map(told);
+        let told = self.state.allocs_of(&workload.key).filter(of_this).filter_map(|a| Some((a, a.status.as_ref()?.trouble()?)));
+        let worst = told.filter(|(_, reason)| !reason.is_calm()).min_by_key(|(a, _)| !gave_up(self.state, deployment, a));
         let (copy, last) = match worst {
-            Some((copy, last)) => (Some(copy), Some(last)),
+            Some((copy, last)) => (Some(copy.name()), Some(last)),
             None => (None, unplaced(self.state, workload, self.now, 1).pop().map(|(_, reason)| reason)),
         };
         match last {
@@ -320,8 +320,5 @@ fn gave_up(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {
     let release = state.release(&alloc.key, alloc.release).filter(|_| refused && alloc.run);
     let unfit = release.is_some_and(|release| alloc.awaits_limits(&release.spec));
     let crashes = alloc.run && alloc.status.as_ref().is_some_and(|s| !s.ready && s.restarts >= RESTARTS_MAX);
-    let failures = state.failures.get(&(alloc.key.clone(), alloc.index));
-    unfit
-        || crashes
-        || failures.and_then(|f| f.of(deployment.release)).is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= deployment.created_at)
+    unfit || crashes || failed_too_often(state, deployment, alloc.index)
 }

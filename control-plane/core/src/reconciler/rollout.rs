@@ -113,9 +113,12 @@ impl Rollout<'_> {
     }
 
     fn hopeless(&self) -> bool {
-        if self.deployment.phase == DeploymentPhase::RollingBack {
-            return false; // going back is tried for as long as it may take
-        }
+        // Going back is tried for as long as it may take.
+        self.deployment.phase != DeploymentPhase::RollingBack && self.wanted().any(|(slot, _)| self.gave_up(slot))
+    }
+
+    /// Its copies fail again and again, or can't be given their new limits.
+    fn gave_up(&self, slot: &Slot) -> bool {
         let most = match self.deployment.strategy {
             // What gets a share of the traffic to be judged by has to stay up.
             Strategy::Canary | Strategy::BlueGreen if self.deployment.phase > DeploymentPhase::Health && self.deployment.keeps_old() => 1,
@@ -130,22 +133,15 @@ impl Rollout<'_> {
             let refused = matches!(a.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::LimitNotEnforceable { .. }));
             refused && a.awaits_limits(&self.aim.target.spec)
         };
-        self.wanted().any(|(slot, _)| {
-            let failures = self.state.failures.get(&(self.workload.key.clone(), slot.index));
-            slot.next.iter().any(crashes)
-                || slot.next.iter().any(unfit)
-                || failures
-                    .and_then(|f| f.of(self.deployment.release))
-                    .is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= self.deployment.created_at)
-        })
+        slot.next.iter().any(|a| crashes(a) || unfit(a)) || deployments::failed_too_often(self.state, self.deployment, slot.index)
     }
 
-    /// The slot that says most about the failure: one in trouble rather than one that merely waits.
+    /// The slot that says most about the failure: one that gave up, else one in trouble rather than one that merely waits.
     fn worst(&self) -> Trouble {
         if let Some(lacks) = self.lacks.clone().filter(|_| !self.deployment.prepared) {
             return Trouble { copy: None, last: Some(lacks) };
         }
-        let mut found: Vec<(String, Option<Reason>)> = Vec::new();
+        let mut found = Vec::new();
         for (slot, stage) in self.wanted().filter(|(_, stage)| !matches!(stage, Stage::Settled { .. })) {
             let name = format!("{}-{}", self.workload.key.workload, slot.index);
             let reported = slot.next.iter().chain(&slot.broken).find_map(|a| a.status.as_ref()?.trouble());
@@ -153,11 +149,11 @@ impl Rollout<'_> {
                 Stage::Empty { .. } | Stage::Old { .. } if reported.is_none() => self.last_failure(slot.index).or_else(|| self.no_room()),
                 _ => reported,
             };
-            found.push((name, reason));
+            found.push((self.gave_up(slot), Trouble { copy: Some(name), last: reason }));
         }
-        // Stable: of equals the lowest slot comes first.
-        found.sort_by_key(|(_, reason)| reason.as_ref().is_none_or(Reason::is_calm));
-        found.into_iter().next().map_or_else(Trouble::default, |(name, last)| Trouble { copy: Some(name), last })
+        // Of equals the first, which is the lowest slot.
+        let worst = found.into_iter().min_by_key(|(gave_up, trouble)| (trouble.last.as_ref().is_none_or(Reason::is_calm), !gave_up));
+        worst.map(|(_, trouble)| trouble).unwrap_or_default()
     }
 
     fn no_room(&self) -> Option<Reason> {
