@@ -1,7 +1,7 @@
 //! What must not run twice, in containers: their agent is stopped or killed, and nobody but the keeper of their lease can end them.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ fn agent_process() {
     survival::be_agent_of(exclusive());
 }
 
-/// Killed when dropped, also one that is stopped.
+/// Killed when dropped, also one that is stopped. A test that fails shows what it told and nobody read.
 struct Agent(Child);
 
 impl Agent {
@@ -48,6 +48,11 @@ impl Drop for Agent {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+        if let Some(mut told) = self.0.stdout.take().filter(|_| std::thread::panicking()) {
+            let mut text = String::new();
+            let _ = told.read_to_string(&mut text);
+            println!("what its agent told:\n{text}");
+        }
     }
 }
 

@@ -48,6 +48,10 @@ pub fn be_agent_of(alloc: DesiredAlloc) {
         let env = test_env();
         let agent = agent_in(config, env.clone()).await;
         let workloads = agent.workloads();
+        // As a server would: a start without the engine would be counted.
+        while !workloads.facts().drivers.contains(&"container".to_owned()) {
+            workloads.facts_changed().await;
+        }
         workloads.accept(Desired { generation: 1, allocs: vec![alloc] }).await.unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {

@@ -27,6 +27,10 @@ const SOCKETS: [&str; 3] = ["/run/docker.sock", "/var/run/docker.sock", "/run/po
 const PROBE_EVERY: Duration = Duration::from_secs(3);
 /// Longest wait for the answer of a probe.
 const PROBE_MAX: Duration = Duration::from_secs(3);
+/// Longest wait for an engine to say what it is. Podman runs programs to find that out, and takes many seconds on a busy host.
+const CONNECT_MAX: Duration = Duration::from_secs(60);
+/// The same while the start of the agent waits for it.
+const FIRST_CONNECT_MAX: Duration = Duration::from_secs(6);
 /// Longest wait for the answer of an ordinary call.
 pub const CALL_MAX: Duration = Duration::from_secs(15);
 /// Longest text of the engine in an error.
@@ -98,7 +102,7 @@ impl Engine {
     pub async fn open(socket: Option<PathBuf>, env: Env) -> Self {
         let state = watch::Sender::new(State::Down("not asked yet".to_owned()));
         let engine = Engine { socket, state, doubt: Notify::new(), env };
-        engine.probe().await;
+        engine.probe(FIRST_CONNECT_MAX).await;
         engine
     }
 
@@ -205,17 +209,16 @@ impl Engine {
 
     /// Asks for ever whether it is there.
     pub async fn watch(&self, end: CancellationToken) {
-        loop {
-            tokio::select! {
-                () = self.env.clock.sleep(PROBE_EVERY) => {}
-                () = self.doubt.notified() => {}
-                () = end.cancelled() => return,
+        let probes = async {
+            loop {
+                self.within(PROBE_EVERY, self.doubt.notified()).await;
+                self.probe(CONNECT_MAX).await;
             }
-            self.probe().await;
-        }
+        };
+        end.run_until_cancelled(probes).await;
     }
 
-    async fn probe(&self) {
+    async fn probe(&self, connect_max: Duration) {
         let found = match self.state() {
             State::Up(up) => match self.within(PROBE_MAX, up.docker.ping()).await {
                 Some(Ok(_)) => return,
@@ -224,10 +227,10 @@ impl Engine {
             },
             State::Down(_) => match self.socket() {
                 None => Err("no container engine is installed: none of its usual sockets is there".to_owned()),
-                Some(socket) => match self.within(2 * PROBE_MAX, connect(&socket)).await {
+                Some(socket) => match self.within(connect_max, connect(&socket)).await {
                     Some(Ok(up)) => Ok(up),
                     Some(Err(error)) => Err(format!("{}: {}", socket.display(), short(&chain(&error)))),
-                    None => Err(format!("{}: no answer within {:?}", socket.display(), 2 * PROBE_MAX)),
+                    None => Err(format!("{}: no answer within {connect_max:?}", socket.display())),
                 },
             },
         };
@@ -305,9 +308,60 @@ pub fn short(text: &str) -> String {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::pin::Pin;
+
     use bollard::models::ContainerStateStatusEnum as Status;
+    use optimus_common::env::Clock;
+    use optimus_common::time::Timestamp;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::{UnixListener, UnixStream};
 
     use super::*;
+    use crate::testing::test_env;
+
+    /// Waits a tenth of what it is told to.
+    struct Hurried(Arc<dyn Clock>);
+
+    impl Clock for Hurried {
+        fn now(&self) -> Timestamp {
+            self.0.now()
+        }
+        fn monotonic(&self) -> Duration {
+            self.0.monotonic()
+        }
+        fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+            self.0.sleep(duration / 10)
+        }
+    }
+
+    async fn answer_slowly(stream: UnixStream, clock: Arc<dyn Clock>) -> std::io::Result<()> {
+        let mut lines = BufReader::new(stream).lines();
+        while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+        clock.sleep(FIRST_CONNECT_MAX / 2).await;
+        let answer = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Version\":\"4.3.1\",\"ApiVersion\":\"1.41\"}";
+        lines.get_mut().write_all(answer.as_bytes()).await
+    }
+
+    #[tokio::test]
+    async fn an_engine_that_is_slow_to_say_what_it_is_is_found_and_does_not_hold_up_the_agent() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let clock: Arc<dyn Clock> = Arc::new(Hurried(test_env().clock));
+        let env = Env { clock: Arc::clone(&clock), ..test_env() };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(answer_slowly(stream, Arc::clone(&clock)));
+            }
+        });
+        let engine = Engine::open(Some(socket), env).await;
+        assert!(matches!(engine.state(), State::Down(why) if why.ends_with("no answer within 6s")));
+        let up = tokio::select! {
+            up = engine.within(10 * CONNECT_MAX, engine.until_up()) => up,
+            () = engine.watch(CancellationToken::new()) => None,
+        };
+        assert_eq!(up.expect("it is found").facts.version, "4.3.1");
+    }
 
     #[test]
     fn states_of_podman_are_told_in_dockers_words() {
