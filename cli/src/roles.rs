@@ -52,8 +52,9 @@ const CGROUP_OWNER: &str = "optimus";
 /// # Errors
 /// When it cannot start, or ends other than on request.
 pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
-    // openraft warns of what heals by itself; what does not reaches us as an error.
-    logs("info,openraft=error")?;
+    // openraft warns of what heals by itself; what does not reaches us as an error. Its replication tells of every single call
+    // that a dead server does not answer: we tell of that once, and its core of what else goes wrong there.
+    logs("info,openraft=error,openraft::replication=off")?;
     open_files::raise();
     let data_dir = config.data_dir.clone();
     let agent_listen = config.agent_listen;

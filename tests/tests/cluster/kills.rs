@@ -10,7 +10,7 @@ use optimus_tests::api_client::{Answer, ApiClient};
 use optimus_tests::cluster::Cluster;
 use optimus_tests::dice::Dice;
 use optimus_tests::event_stream::Item;
-use optimus_tests::harness::PATIENCE;
+use optimus_tests::harness::{PATIENCE, wait_for};
 use optimus_tests::load;
 use serde_json::{Value, json};
 
@@ -138,6 +138,28 @@ async fn a_leader_that_freezes_and_goes_on_answers_nothing_old() {
         trial.load.wait_more(20).await;
     }
     trial.judge(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_server_is_told_of_once_and_so_is_its_return() {
+    let _one = ONE.lock().await;
+    let mut cluster = Cluster::in_namespaces(3, 0).await;
+    let victim = (cluster.leader().await + 1) % 3;
+    let peer = format!("peer={} ", cluster.server_id(victim).await);
+    let others = [(victim + 1) % 3, (victim + 2) % 3];
+    let told = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
+    let open = |log: &str| told(log, "a server does not answer") - told(log, "a server answers again");
+    cluster.servers[victim].kill();
+    wait_for("its death to be told", || others.into_iter().find(|n| open(&cluster.servers[*n].output()) > 0));
+    cluster.start_server(victim);
+    cluster.wait_voters(3).await;
+    let logs = wait_for("its return to be told", || {
+        let logs = others.map(|n| cluster.servers[n].output());
+        logs.iter().any(|log| told(log, "a server answers again") > 0).then_some(logs)
+    });
+    for log in logs {
+        assert!(open(&log) <= 1 && !log.contains("openraft::replication"), "{log}");
+    }
 }
 
 /// Writes after which leaders go on ending in a fresh cluster: one keeps the answers to 25,000 of one user, and then takes no more.

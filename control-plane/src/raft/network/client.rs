@@ -43,20 +43,45 @@ pub(crate) struct PeerNetwork {
 
 type Instant = <Runtime as AsyncRuntime>::Instant;
 
-/// When each peer last answered this server.
+/// A peer that has answered within this time is not told of for a call that failed: networks lose some.
+const MISSED_AFTER: Duration = Duration::from_secs(1);
+
+/// When each peer last answered this server. The log tells once that one is missed, and once that it is back.
 #[derive(Clone, Default)]
-pub(crate) struct Contacts(Arc<Mutex<BTreeMap<u64, Instant>>>);
+pub(crate) struct Contacts(Arc<Mutex<BTreeMap<u64, Contact>>>);
+
+#[derive(Default)]
+struct Contact {
+    heard: Option<Instant>,
+    missed: bool,
+}
 
 impl Contacts {
-    fn heard(&self, peer: u64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, Instant::now());
+    fn heard(&self, peer: &Peer) {
+        let now = Contact { heard: Some(Instant::now()), missed: false };
+        let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.id, now);
+        if before.is_some_and(|contact| contact.missed) {
+            tracing::info!(peer = peer.id, address = %peer.addr, "a server answers again");
+        }
+    }
+
+    fn failed(&self, peer: &Peer, error: &PeerError) {
+        let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let contact = contacts.entry(peer.id).or_default();
+        if contact.missed || contact.heard.is_some_and(|at| Instant::now() - at < MISSED_AFTER) {
+            return;
+        }
+        contact.missed = true;
+        drop(contacts);
+        tracing::warn!(peer = peer.id, address = %peer.addr, %error, "a server does not answer");
     }
 
     /// Milliseconds since each peer answered.
     pub(crate) fn ages_ms(&self) -> BTreeMap<u64, u64> {
         let now = Instant::now();
-        let ages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        ages.iter().map(|(peer, at)| (*peer, u64::try_from((now - *at).as_millis()).unwrap_or(u64::MAX))).collect()
+        let contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let age = |at: Instant| u64::try_from((now - at).as_millis()).unwrap_or(u64::MAX);
+        contacts.iter().filter_map(|(peer, contact)| Some((*peer, age(contact.heard?)))).collect()
     }
 }
 
@@ -91,9 +116,10 @@ impl PeerClient {
     pub(super) async fn call(&self, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> Result<bytes::Bytes, PeerError> {
         let call = self.transport.call(self.peer.clone(), kind, body, ttl);
         // The transport is told the limit, but a call that ignores it must not hold up replication.
-        let answer = Runtime::timeout(ttl, call).await.map_err(|_| PeerError::Timeout)?;
-        if answer.is_ok() {
-            self.contacts.heard(self.peer.id);
+        let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+        match &answer {
+            Ok(_) => self.contacts.heard(&self.peer),
+            Err(error) => self.contacts.failed(&self.peer, error),
         }
         answer
     }
@@ -118,7 +144,7 @@ impl RaftNetwork<Types> for PeerClient {
         let matching = (rpc.vote, rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id));
         let answer = match self.early.answer(self.peer.id, &rpc, notice).await {
             Some(answer) => {
-                self.contacts.heard(self.peer.id);
+                self.contacts.heard(&self.peer);
                 answer
             }
             None => {
