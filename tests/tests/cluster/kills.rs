@@ -219,7 +219,7 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
         let started = Instant::now();
         cluster.start_server(leader);
         cluster.wait_ready(leader).await;
-        cluster.wait_voters(3).await;
+        cluster.wait_voters(cluster.servers.len()).await;
         costs.returns.push(started.elapsed());
     }
     let is_measured = std::env::var_os(TRIALS).is_some();
@@ -252,7 +252,7 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
 /// What clients and agents notice when a leader dies or hands over. Times are printed, not judged: this machine is shared.
 ///
 /// Most of a trial is the start of the killed server, which applies up to ten thousand entries anew. For many trials take the binaries
-/// that ship, which are faster at it: `OPTIMUS_BIN`.
+/// that ship, which are faster at it: `OPTIMUS_BIN`. `OPTIMUS_GAP_SERVERS=5` measures a cluster of five.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gap_after_a_leaders_death_is_measured() {
     let _one = ONE.lock().await;
@@ -260,7 +260,7 @@ async fn the_gap_after_a_leaders_death_is_measured() {
     let trials = rounds(TRIALS, 3) as usize;
     let mut costs = Costs::default();
     let mut cluster = loop {
-        let mut cluster = Cluster::in_namespaces(3, AGENTS).await;
+        let mut cluster = Cluster::in_namespaces(rounds("OPTIMUS_GAP_SERVERS", 3) as usize, AGENTS).await;
         for _ in 0..AGENTS {
             cluster.add_agent().await;
         }
