@@ -4,10 +4,14 @@
 //! wakes a worker that looks for more work and finds none, which on few cores costs more than the write; and a long
 //! computation on one of them holds up a heartbeat. A server has its consensus and its QUIC traffic here, and everything
 //! else (the API, loops of the leader) on the runtime of the process. Blocking work goes to `spawn_blocking`, as ever.
+//!
+//! Between writes that follow each other closely its thread does not sleep: [`busy_poll`].
 
 use std::future::Future;
 
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
+
+use crate::busy_poll;
 
 /// The runtime. Its tasks are cancelled when this is dropped; whoever needs them to end in order joins them before.
 #[derive(Debug)]
@@ -19,7 +23,7 @@ impl Home {
     /// # Errors
     /// When the host gives no thread, or no epoll instance.
     pub fn new(name: &str) -> std::io::Result<Self> {
-        Ok(Self(Some(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?)))
+        Ok(Self(Some(busy_poll::build(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all())?)))
     }
 
     /// To start tasks there.

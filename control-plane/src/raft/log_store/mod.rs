@@ -24,9 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{AsyncRuntime, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
 use optimus_common::disk::Disk;
 use optimus_common::planted::planted;
+use optimus_host::busy_poll;
 use rand_core_06::RngCore;
 use redb::Database;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -331,6 +332,11 @@ impl LogStore {
     }
 }
 
+/// Whether `entries` hold a single command. With more, writers wait for each other and not for a thread to wake up.
+fn is_lone(entries: &[Entry]) -> bool {
+    matches!(entries, [Entry { payload: EntryPayload::Normal(batch), .. }] if batch.0.len() == 1)
+}
+
 fn storage(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::error(e.chain())).into()
 }
@@ -412,6 +418,9 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
+        if is_lone(&entries) {
+            busy_poll::step();
+        }
         // openraft 0.9 waits for the callback before it goes on, so waiting here costs nothing and makes "readable when
         // append returns" the same moment as "durable".
         let marks: Option<Vec<Mark>> = watched().then(|| entries.iter().map(Mark::from).collect());
