@@ -71,6 +71,8 @@ fn own_port(is_free: impl Fn(u16) -> bool) -> u16 {
 /// A place of its own for one test: data, configuration, ports. Everything started in it dies with it.
 pub struct Sandbox {
     pub dir: tempfile::TempDir,
+    /// Where its `optimus` lies: [`bin_dir`], unless a test moves it.
+    pub bin: PathBuf,
     pub api_port: u16,
     pub agent_port: u16,
     /// First of [`Ports::COUNT`] ports for workloads, which no other test uses.
@@ -150,6 +152,7 @@ impl Sandbox {
         let ports = Ports::claim();
         Sandbox {
             dir: tempfile::tempdir().expect("a temporary directory"),
+            bin: bin_dir(),
             api_port: free_tcp_port(),
             agent_port: free_udp_port(),
             workload_ports: ports.first,
@@ -174,7 +177,7 @@ impl Sandbox {
 
     /// `optimus ARGS` with this sandbox's configuration.
     pub fn command(&self, args: &[&str]) -> Command {
-        self.command_of(&bin_dir(), args)
+        self.command_of(&self.bin, args)
     }
 
     /// The same with the binaries of another directory.

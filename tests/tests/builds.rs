@@ -270,6 +270,21 @@ fn refused(sandbox: &Sandbox, name: &str, build: &str) -> String {
 }
 
 #[test]
+fn steps_find_optimus_also_where_they_cannot_look() {
+    let mut sandbox = Sandbox::new();
+    // In the host's /tmp, which they do not see, and closed to their user.
+    let hidden = sandbox.project("bin", &[]);
+    fs::set_permissions(&hidden, fs::Permissions::from_mode(0o700)).unwrap();
+    let programs = ["optimus", "optimus-runner"].map(|name| sandbox.bin.join(name));
+    let put = |how: &str| Command::new("cp").arg(how).args(&programs).arg(&hidden).output().unwrap().status.success();
+    assert!(put("--link") || put("--force"));
+    sandbox.bin = hidden;
+    sandbox.dev(&[]);
+    let said = refused(&sandbox, "asking", r#"["optimus --version", "exit 3"]"#);
+    assert!(said.contains("step 2 of 2 (exit 3)"), "{said}");
+}
+
+#[test]
 fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
     let sandbox = cluster();
     let said = refused(&sandbox, "failing", r#"["echo one", "echo the cause; exit 3"]"#);

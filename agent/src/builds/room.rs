@@ -18,7 +18,7 @@ use optimus_runner::{StartFile, User};
 
 use super::{Builds, below};
 use crate::artifacts::{Owner, copy_tree};
-use crate::driver::environment::default_path;
+use crate::driver::environment::{DEFAULT_PATH, default_path, uninstalled};
 use crate::driver::process::sandbox;
 use crate::driver::users;
 use crate::isolation::network::{Network, RESOLVER, Way};
@@ -36,6 +36,8 @@ const LOG_SEGMENTS: u32 = 4;
 const UMASK: u32 = 0o022;
 /// Where steps see their source and their home, whatever the agent's own directory is called and whoever may enter it.
 const HERE: &str = "/run/optimus/build";
+/// Where steps find `optimus` when it is not installed: its own directory may be hidden from them, or closed to their user.
+const OWN_BIN: &str = "/run/optimus/build/bin";
 /// Directories of a build that go with it.
 const PARTS: [&str; 6] = ["app", "home", "tmp", "shm", "etc", ENGINE];
 /// What the engine has that builds its image.
@@ -143,6 +145,7 @@ impl Room {
             false => (vec![], dir.join("home"), dir.join("app")),
         };
         let tmp_seen = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
+        let usual = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
         let writable = binds.iter().map(|(_, to)| to.clone()).filter(|to| !to.starts_with("/etc") && !to.is_file());
         let fence = match root {
             // Without Landlock it may write where its user may: of what is not its own, that is nothing that stays.
@@ -163,7 +166,7 @@ impl Room {
         let limits = group.as_deref();
         let template = StartFile {
             alloc: order.id.to_string(),
-            env: environment(builds, order, &app_seen, &home_seen, &tmp_seen).into_iter().collect(),
+            env: environment(builds, order, &app_seen, &home_seen, &tmp_seen, &usual).into_iter().collect(),
             cwd: below(&app_seen, order.dir.as_deref()).display().to_string(),
             user: user.as_ref().map(|_| User { uid: owner.0, gid: owner.1, groups: vec![owner.1] }),
             cgroup_procs: limits.map_or_else(Vec::new, Group::procs_files),
@@ -241,6 +244,12 @@ fn places(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<Places>
             binds.push((etc.join(file), place));
         }
     }
+    if let Some(own) = uninstalled().filter(|own| own.is_file()) {
+        let place = Path::new(OWN_BIN).join("optimus");
+        fs::create_dir_all(OWN_BIN)?;
+        fs::OpenOptions::new().create(true).append(true).open(&place)?;
+        binds.push((own.to_owned(), place));
+    }
     // Last /tmp: the agent's directory may be in it, and is not seen from then on.
     for (part, place) in [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")] {
         if Path::new(place).is_dir() {
@@ -251,12 +260,12 @@ fn places(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<Places>
 }
 
 /// Later ones win: what is usual, what the operator says, what the plan says.
-fn environment(builds: &Builds, order: &Order, app: &Path, home: &Path, tmp: &Path) -> BTreeMap<String, String> {
+fn environment(builds: &Builds, order: &Order, app: &Path, home: &Path, tmp: &Path, usual_path: &str) -> BTreeMap<String, String> {
     let source = below(app, order.dir.as_deref());
     let own = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
     let usual = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let given = builds.config.settings.env.clone().into_iter().chain(order.plan.env.clone());
-    let path = ("PATH".to_owned(), toolchains::path(&order.plan, &source, default_path()));
+    let path = ("PATH".to_owned(), toolchains::path(&order.plan, &source, usual_path));
     usual.into_iter().chain([path]).chain(given).chain(own).collect()
 }
 

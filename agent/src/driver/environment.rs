@@ -3,7 +3,7 @@
 //! Nothing of the agent's own environment leaks in, so a workload sees the same on every node.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use optimus_common::protocol::{DesiredAlloc, RELEASE_SLOT};
@@ -18,15 +18,20 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 
 /// The same, and last the directory of this program: `optimus serve` is found also where it is not installed.
 pub fn default_path() -> &'static str {
-    static PATH: LazyLock<String> = LazyLock::new(|| {
-        let own = std::env::current_exe().ok().filter(|own| own.file_name().is_some_and(|name| name == "optimus"));
-        let dir = own.as_deref().and_then(Path::parent).and_then(Path::to_str);
-        match dir.filter(|dir| !DEFAULT_PATH.split(':').any(|known| known == *dir)) {
-            Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
-            None => DEFAULT_PATH.to_owned(),
-        }
+    static PATH: LazyLock<String> = LazyLock::new(|| match uninstalled().and_then(Path::parent).and_then(Path::to_str) {
+        Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
+        None => DEFAULT_PATH.to_owned(),
     });
     &PATH
+}
+
+/// This program, if it is `optimus` and lies where [`DEFAULT_PATH`] does not lead.
+pub fn uninstalled() -> Option<&'static Path> {
+    static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let own = std::env::current_exe().ok().filter(|own| own.ends_with("optimus"));
+        own.filter(|own| !DEFAULT_PATH.split(':').any(|known| own.parent() == Some(Path::new(known))))
+    });
+    OWN.as_deref()
 }
 
 /// Memory that one worker of a web server is taken to need.
