@@ -15,7 +15,7 @@ agents share the cores, so times are upper bounds; the server's own CPU is given
 """
 import argparse, contextlib, json, os, shutil, signal, socket, ssl, statistics, subprocess, sys, tempfile, time, urllib.request
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))
 BIN = os.environ.get("OPTIMUS_BIN", os.path.join(TARGET, "bench-fast"))
 PATIENCE = 900.0

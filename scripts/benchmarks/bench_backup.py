@@ -20,7 +20,7 @@ turns at being first. Below the figures stands which of our bars hold.
 """
 import argparse, contextlib, glob, json, os, random, re, shutil, signal, statistics, subprocess, sys, tempfile, threading, time
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))
 BIN = os.environ.get("OPTIMUS_BIN", os.path.join(TARGET, "bench-fast"))
 STEPS = ["first", "changed", "unchanged", "records", "restore", "check"]

@@ -12,7 +12,7 @@ OPTIMUS_BIN names a directory with `optimus` to measure; unset, it is built.
 """
 import argparse, json, os, shutil, socket, statistics, subprocess, sys, tempfile, time, urllib.request
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))
 BIN = os.environ.get("OPTIMUS_BIN", os.path.join(TARGET, "bench-fast"))
 SETTINGS = ("PIP_", "npm_config_", "NPM_", "NODE_EXTRA_CA_CERTS", "GOPROXY", "GOSUMDB", "SSL_CERT_", "HTTP_PROXY", "HTTPS_PROXY")
