@@ -137,7 +137,7 @@ def main(argv, build=lambda: None):
     args = parser.parse_args(argv)
     if os.geteuid() != 0:
         raise SystemExit("bench: needs root, as agents that build do")
-    subprocess.run([os.path.join(ROOT, "scripts/setup"), "test"], check=True, stdout=sys.stderr)
+    subprocess.run([os.path.join(ROOT, "scripts/setup"), "languages"], check=True, stdout=sys.stderr)
     if "OPTIMUS_BIN" not in os.environ:
         build()
     sdk = subprocess.run(["dotnet", "--version"], capture_output=True, text=True, check=True).stdout.split(".")[0]

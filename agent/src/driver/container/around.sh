@@ -1,7 +1,7 @@
 # Runs what belongs before and beside the program of a container, then becomes that program.
 # Arguments: KIND COUNT WORDS..., again and again; `run` comes last.
 # What is asked of it while it runs something before: that is ended, and so is the container.
-child= asked=
+child='' asked=''
 for signal in HUP INT QUIT TERM USR1 USR2; do
   trap 'asked=1; [ -z "$child" ] || kill "$child" 2>/dev/null' "$signal"
 done
