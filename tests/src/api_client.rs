@@ -1,4 +1,5 @@
-//! A client of the REST API that tells a test everything: status, body, index, or that no answer came.
+//! A REST API client for tests. It exposes the status, body and state index of each response, and reports a missing
+//! response as an error.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,17 +10,17 @@ use serde_json::Value;
 
 use crate::stream_client::StreamAccess;
 
-/// Longest wait for a connection.
+/// Connection timeout.
 const CONNECT: Duration = Duration::from_millis(1000);
 
-/// What the CLI keeps of a cluster: how to reach it and be let in.
+/// The CA certificate and API token from a CLI context file.
 #[derive(serde::Deserialize)]
 struct Credentials {
     ca_pem: String,
     token: String,
 }
 
-/// A client of all servers of one cluster. Cheap to clone.
+/// A client for all servers of one cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct ApiClient {
     http: reqwest::Client,
@@ -28,12 +29,12 @@ pub struct ApiClient {
     servers: Vec<SocketAddr>,
 }
 
-/// An answer, of whatever status.
+/// An API response with any status code.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
     pub body: Value,
-    /// State index it was made at.
+    /// The state index at which the response was produced.
     pub index: Option<u64>,
 }
 
@@ -42,22 +43,22 @@ impl Answer {
         (200..300).contains(&self.status)
     }
 
-    /// Whether asking again, maybe elsewhere, may succeed.
+    /// Whether a retry, possibly on another server, may succeed.
     pub fn is_retryable(&self) -> bool {
         matches!(self.status, 429 | 502 | 503 | 504)
     }
 }
 
 impl ApiClient {
-    /// A client with the credentials a server wrote below `config` (its `XDG_CONFIG_HOME`).
+    /// Creates a client from the credentials that a server wrote under `config` (its `XDG_CONFIG_HOME`).
     ///
     /// # Errors
-    /// When there are none yet, or they are not understood.
+    /// Fails if the credentials do not exist yet or cannot be parsed.
     pub fn new(config: &Path, servers: Vec<SocketAddr>) -> anyhow::Result<Self> {
         let path = config.join("optimus/contexts/server.json");
         let text = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
         let Credentials { ca_pem, token } = serde_json::from_slice(&text).context("the credentials are not understood")?;
-        // The second call of a process finds it installed.
+        // Fails harmlessly if this process has already installed the provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .tls_certs_only(reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())?)
@@ -68,10 +69,10 @@ impl ApiClient {
         Ok(Self { http, ca_pem, token, servers })
     }
 
-    /// The same credentials for WebSockets.
+    /// Returns the same credentials for WebSocket connections.
     ///
     /// # Errors
-    /// When the CA cannot be read.
+    /// Fails if the CA certificate cannot be parsed.
     pub fn stream_access(&self) -> anyhow::Result<StreamAccess> {
         StreamAccess::new(&self.ca_pem, &self.token)
     }
@@ -80,17 +81,17 @@ impl ApiClient {
         self.servers[server]
     }
 
-    /// How many servers it knows.
+    /// The number of servers this client knows.
     pub fn servers(&self) -> usize {
         self.servers.len()
     }
 
-    /// The same client, that knows only the first so many servers.
+    /// Returns a client that knows only the first `servers` servers.
     pub fn of_first(&self, servers: usize) -> Self {
         Self { servers: self.servers[..servers].to_vec(), ..self.clone() }
     }
 
-    /// Another server to talk to.
+    /// Adds a server address.
     pub fn add_server(&mut self, addr: SocketAddr) {
         self.servers.push(addr);
     }
@@ -99,27 +100,27 @@ impl ApiClient {
         format!("https://{}{path}", self.servers[server])
     }
 
-    /// `GET path` of a server, within `patience`.
+    /// Sends `GET path` to a server.
     ///
     /// # Errors
-    /// When no whole answer came.
+    /// Fails if no complete response arrives within `timeout`.
     pub async fn get(&self, server: usize, path: &str, patience: Duration) -> anyhow::Result<Answer> {
         answer(self.http.get(self.url(server, path)).bearer_auth(&self.token).timeout(patience)).await
     }
 
-    /// `POST path` of a server, within `patience`; the same `key` has one effect however often it is sent.
+    /// Sends `POST path` to a server. Requests with the same idempotency `key` take effect only once.
     ///
     /// # Errors
-    /// When no whole answer came; it may have had its effect.
+    /// Fails if no complete response arrives within `timeout`. The request may still have taken effect.
     pub async fn post(&self, server: usize, path: &str, key: &str, body: &Value, patience: Duration) -> anyhow::Result<Answer> {
         let request = self.http.post(self.url(server, path)).bearer_auth(&self.token).timeout(patience);
         answer(request.header("Idempotency-Key", key).json(body)).await
     }
 
-    /// The head of a streamed answer; its body comes by [`reqwest::Response::chunk`] for as long as the server sends.
+    /// Opens a streaming response. Read the body with [`reqwest::Response::chunk`] for as long as the server sends.
     ///
     /// # Errors
-    /// When the server is not reached.
+    /// Fails if the server is unreachable.
     pub async fn stream(&self, server: usize, path: &str) -> anyhow::Result<reqwest::Response> {
         Ok(self.http.get(self.url(server, path)).bearer_auth(&self.token).send().await?)
     }

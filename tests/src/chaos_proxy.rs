@@ -1,13 +1,13 @@
-//! A UDP proxy that treats datagrams badly, by a seed and to order.
+//! A UDP proxy that injects seeded, configurable network faults.
 //!
-//! It stands in front of one server: others are told its address, it forwards to the real one and back. The kernel's own
-//! tools for this (netem) are not in every kernel. What befalls the nth datagram of a direction depends on the seed and the
-//! faults set, not on timing, so a seed repeats the same weather. Everything is bounded; what does not fit is dropped and
-//! counted, as a router does.
+//! The proxy sits in front of one server. Clients are given the proxy's address, and it forwards in both directions. It
+//! exists because netem is not available in every kernel. The outcome for the nth datagram in a direction depends only
+//! on the seed and the configured faults, not on timing, so a seed reproduces the same faults. All queues are bounded.
+//! As in a router, datagrams that do not fit are dropped and counted.
 //!
 //! ```text
-//! client --> listen --dice--> queue by time --> upstream socket (one a client) --> server
-//! client <-- listen <-- queue by time <--dice-- upstream socket <-- server
+//! client --> listen --rng--> delay queue --> upstream socket (one per client) --> server
+//! client <-- listen <-- delay queue <--rng-- upstream socket <-- server
 //! ```
 
 use std::cmp::Reverse;
@@ -24,38 +24,38 @@ use tokio::time::Instant;
 
 use crate::dice::Dice;
 
-/// Clients at a time; the one silent for longest makes room.
+/// Maximum number of clients. The one that has been idle longest is evicted.
 pub const MAX_FLOWS: usize = 64;
-/// Datagrams held back at a time, both directions together.
+/// Maximum number of delayed datagrams, in both directions together.
 pub const MAX_HELD: usize = 8192;
 /// Largest datagram.
 const MTU: usize = 65_535;
-/// Answers that wait to be looked at.
+/// Capacity of the queue of server replies that await processing.
 const QUEUE: usize = 1024;
 
-/// Which way a datagram goes.
+/// The direction of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     /// From a client to the server behind the proxy.
     ToServer,
-    /// From the server back.
+    /// From the server to a client.
     FromServer,
 }
 
-/// What is done to datagrams of one direction. The default is nothing.
+/// The faults injected in one direction. The default injects none.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Faults {
-    /// Added to every datagram.
+    /// Delay added to every datagram.
     pub delay: Duration,
-    /// Up to this is added on top, evenly distributed; more than the pause between datagrams reorders them.
+    /// Maximum extra delay, uniformly distributed. Jitter above the interval between datagrams reorders them.
     pub jitter: Duration,
-    /// Share that is dropped, 0.0 to 1.0.
+    /// Fraction of datagrams dropped, from 0.0 to 1.0.
     pub loss: f64,
-    /// Share that arrives twice, the second time with a jitter of its own.
+    /// Fraction of datagrams delivered twice. The duplicate gets its own jitter.
     pub duplicate: f64,
-    /// Share that is held back by `hold` so that later ones overtake it.
+    /// Fraction of datagrams delayed by `hold`, so that later ones overtake them.
     pub reorder: f64,
-    /// How long a reordered datagram is held back.
+    /// Extra delay of a reordered datagram.
     pub hold: Duration,
     /// Drops everything.
     pub blackhole: bool,
@@ -68,7 +68,7 @@ impl Faults {
     }
 }
 
-/// What happened to the datagrams of one direction.
+/// Datagram counters for one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub received: u64,
@@ -80,7 +80,7 @@ pub struct Counts {
     pub overflow: u64,
 }
 
-/// When the copies of one datagram go on: none, one or two.
+/// The delays after which one datagram is delivered: none if it is lost, two if it is duplicated.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Fate {
     after: Vec<Duration>,
@@ -88,7 +88,8 @@ struct Fate {
 }
 
 impl Fate {
-    /// Draws the same number of random numbers for every datagram, so that a change of faults does not shift the others.
+    /// Consumes the same amount of randomness for every datagram, so that changing the faults does not shift later
+    /// outcomes.
     fn draw(dice: &mut Dice, faults: &Faults) -> Self {
         let [lose, twice, hold, first, second] = std::array::from_fn(|_| dice.fraction());
         if faults.blackhole || lose < faults.loss {
@@ -109,7 +110,7 @@ struct Control {
     upstream: SocketAddr,
 }
 
-/// A running proxy; it ends with this handle.
+/// A running proxy. Dropping the handle stops it.
 pub struct ChaosProxy {
     addr: SocketAddr,
     control: Arc<Mutex<Control>>,
@@ -120,15 +121,15 @@ impl ChaosProxy {
     /// Listens on a free port of 127.0.0.1 and forwards to `upstream`.
     ///
     /// # Errors
-    /// What the system says to the socket.
+    /// Fails if the socket cannot be bound.
     pub async fn start(seed: u64, upstream: SocketAddr) -> io::Result<Self> {
         Self::start_on(seed, SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0), upstream).await
     }
 
-    /// The same, on an address of the caller's choice.
+    /// Like [`start`](Self::start), but listens on the given address.
     ///
     /// # Errors
-    /// What the system says to the socket.
+    /// Fails if the socket cannot be bound.
     pub async fn start_on(seed: u64, listen: SocketAddr, upstream: SocketAddr) -> io::Result<Self> {
         let socket = Arc::new(UdpSocket::bind(listen).await?);
         let addr = socket.local_addr()?;
@@ -147,12 +148,12 @@ impl ChaosProxy {
         Ok(Self { addr, control, task: tokio::spawn(proxy.run(incoming)) })
     }
 
-    /// Where clients send to.
+    /// The address that clients send to.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Where new clients are forwarded to.
+    /// The address that new clients are forwarded to.
     pub fn upstream(&self) -> SocketAddr {
         self.control().upstream
     }
@@ -161,28 +162,28 @@ impl ChaosProxy {
         lock(&self.control)
     }
 
-    /// Faults of one direction from now on. Datagrams already held go on as decided.
+    /// Sets the faults for one direction. Datagrams that are already queued are not affected.
     pub fn set(&self, direction: Direction, faults: Faults) {
         self.control().faults.insert(direction, faults);
     }
 
-    /// Faults of both directions.
+    /// Sets the faults for both directions.
     pub fn set_both(&self, faults: Faults) {
         self.set(Direction::ToServer, faults);
         self.set(Direction::FromServer, faults);
     }
 
-    /// No more faults.
+    /// Clears all faults.
     pub fn heal(&self) {
         self.set_both(Faults::default());
     }
 
-    /// Forwards new clients to another address (the server has moved).
+    /// Forwards new clients to another address, as if the server had moved.
     pub fn redirect(&self, upstream: SocketAddr) {
         self.control().upstream = upstream;
     }
 
-    /// What happened so far.
+    /// Returns the counters for one direction.
     pub fn counts(&self, direction: Direction) -> Counts {
         self.control().counts.get(&direction).copied().unwrap_or_default()
     }
@@ -198,18 +199,18 @@ fn lock(control: &Mutex<Control>) -> MutexGuard<'_, Control> {
     control.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A datagram on its way, ordered by when it goes on.
+/// A queued datagram, ordered by delivery time.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Held {
     at: Instant,
-    /// Equal times go in order of arrival.
+    /// Breaks ties in order of arrival.
     sequence: u64,
     direction: Direction,
     client: SocketAddr,
     bytes: Vec<u8>,
 }
 
-/// The way of one client to the server.
+/// One client's upstream socket and the task that reads from it.
 struct Flow {
     upstream: Arc<UdpSocket>,
     reader: AbortHandle,
@@ -240,7 +241,7 @@ impl Proxy {
             let due = self.held.peek().map(|Reverse(held)| held.at);
             tokio::select! {
                 received = self.socket.recv_from(&mut buffer) => {
-                    // An error here is the echo of an earlier send to a port that is gone.
+                    // An error here reports an earlier send to a closed port.
                     if let Ok((len, client)) = received {
                         self.take(Direction::ToServer, client, &buffer[..len]);
                     }
@@ -252,7 +253,7 @@ impl Proxy {
         }
     }
 
-    /// Decides what becomes of a datagram.
+    /// Applies the faults to a datagram and queues it for delivery.
     fn take(&mut self, direction: Direction, client: SocketAddr, bytes: &[u8]) {
         let dice = match direction {
             Direction::ToServer => &mut self.to_server,
@@ -280,7 +281,7 @@ impl Proxy {
         }
     }
 
-    /// Sends what is due.
+    /// Sends all datagrams that are due.
     async fn deliver(&mut self) {
         let now = Instant::now();
         while self.held.peek().is_some_and(|Reverse(held)| held.at <= now) {
@@ -292,7 +293,7 @@ impl Proxy {
                 },
                 Direction::FromServer => self.socket.send_to(&held.bytes, held.client).await,
             };
-            // Not sent is lost, as on any network: a full buffer, a server that is down.
+            // A failed send (full buffer, server down) counts as loss, as on any network.
             let mut control = lock(&self.control);
             let counts = control.counts.entry(held.direction).or_default();
             match sent {
@@ -302,7 +303,7 @@ impl Proxy {
         }
     }
 
-    /// The socket towards the server that stands for `client`, made at its first datagram.
+    /// Returns the upstream socket for `client`, creating it on the first datagram.
     async fn upstream_of(&mut self, client: SocketAddr) -> io::Result<Arc<UdpSocket>> {
         if let Some(flow) = self.flows.get_mut(&client) {
             flow.used = Instant::now();
@@ -332,7 +333,7 @@ async fn read_answers(client: SocketAddr, upstream: Arc<UdpSocket>, answers: mps
                     return;
                 }
             }
-            // The server is down: each refused datagram comes back as one error, and it may come up again.
+            // The server is down and may come back. Each refused datagram yields one error.
             Err(_) => tokio::task::yield_now().await,
         }
     }

@@ -1,7 +1,8 @@
-//! A real cluster of `optimus server` and `optimus agent` processes: in network namespaces, or on loopback behind proxies.
+//! A real cluster of `optimus server` and `optimus agent` processes, in network namespaces or on loopback behind
+//! proxies.
 //!
-//! The first server founds, the others join one after the other with a token each. Processes are killed, frozen, started
-//! again and wiped by number. Everything ends with this value; the logs of a failed test are printed.
+//! The first server bootstraps the cluster. The others join one at a time, each with its own token. Tests kill, pause,
+//! restart and wipe processes by index. Dropping the cluster stops everything, and prints the logs if the test failed.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,31 +18,31 @@ use crate::chaos_proxy::ChaosProxy;
 use crate::harness::{PATIENCE, Said, bin_dir, end_copies, free_tcp_port, free_udp_port};
 use crate::netns::Network;
 
-/// Longest wait for an answer of a healthy server.
+/// Timeout for a request to a healthy server.
 const ANSWER: Duration = Duration::from_secs(10);
-/// Ports inside a namespace, where nobody else is.
+/// Ports inside a namespace can be fixed, because nothing else runs there.
 const API_PORT: u16 = 7600;
 const PEER_PORT: u16 = 7601;
-/// Workload ports of each agent; on loopback they are this cluster's alone.
+/// Number of workload ports per agent. On loopback, they are reserved for this cluster.
 const WORKLOAD_PORTS: u16 = 50;
 /// Lines of each log shown when a test fails.
 const TAIL: usize = 30;
 
-/// Where the processes run.
+/// The network that the processes run on.
 pub enum Place {
-    /// A namespace each: servers first, then agents.
+    /// One namespace per process: servers first, then agents.
     Namespaces(Network),
-    /// On loopback ports, each server behind a proxy with a seed of its own.
+    /// Loopback ports, with each server behind its own separately seeded proxy.
     Proxies(Vec<ChaosProxy>),
 }
 
-/// One process and where its things are.
+/// A server or agent process, with its directory and addresses.
 pub struct Member {
     name: String,
-    /// Home of its configuration and data.
+    /// Holds the process's configuration and data.
     dir: PathBuf,
     child: Option<Child>,
-    /// Further variables of its environment.
+    /// Extra environment variables.
     pub env: Vec<(String, String)>,
     api: SocketAddr,
     peers: SocketAddr,
@@ -52,12 +53,12 @@ impl Member {
         self.dir.join("log")
     }
 
-    /// Everything it has said, over all its lives.
+    /// The process's log output, across all restarts.
     pub fn output(&self) -> String {
         fs::read_to_string(self.log()).unwrap_or_default()
     }
 
-    /// The directory of its state.
+    /// The data directory.
     pub fn data(&self) -> PathBuf {
         self.dir.join("state")
     }
@@ -81,23 +82,23 @@ impl Member {
         }
     }
 
-    /// Freezes it.
+    /// Freezes the process with SIGSTOP.
     pub fn pause(&self) {
         self.signal(libc::SIGSTOP);
     }
 
-    /// Lets it go on.
+    /// Resumes the process with SIGCONT.
     pub fn resume(&self) {
         self.signal(libc::SIGCONT);
     }
 
-    /// Asks it to end, and gives the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn stop(&mut self) -> Option<i32> {
         self.signal(libc::SIGTERM);
         self.wait_ended()
     }
 
-    /// Waits for its end, and gives the exit code.
+    /// Waits for the process to exit and returns the exit code.
     pub fn wait_ended(&mut self) -> Option<i32> {
         let mut child = self.child.take()?;
         let end = Instant::now() + PATIENCE;
@@ -122,24 +123,24 @@ pub struct Cluster {
     ports: Ports,
     pub servers: Vec<Member>,
     pub agents: Vec<Member>,
-    /// Knows every server.
+    /// A client for all servers.
     pub api: ApiClient,
 }
 
 impl Cluster {
-    /// `servers` in namespaces, and room for `agents`.
+    /// Starts `servers` servers in namespaces, and reserves namespaces for `agents` agents.
     pub async fn in_namespaces(servers: usize, agents: usize) -> Self {
         crate::netns::sweep();
         Self::start(servers, Place::Namespaces(Network::new(servers + agents).expect("network namespaces"))).await
     }
 
-    /// One server in a namespace, and room for others up to `servers`, to be let in by [`Cluster::join_server`].
+    /// Starts one server and reserves namespaces for `servers` in total. Add the others with [`Cluster::join_server`].
     pub async fn alone_in_namespaces(servers: usize) -> Self {
         crate::netns::sweep();
         Self::found(servers, Place::Namespaces(Network::new(servers).expect("network namespaces"))).await
     }
 
-    /// `servers` on loopback. Each is told to others as the address of its proxy.
+    /// Starts `servers` servers on loopback. Each advertises the address of its proxy.
     pub async fn behind_proxies(servers: usize, seed: u64) -> Self {
         let mut proxies = Vec::new();
         for n in 0..servers as u64 {
@@ -181,7 +182,7 @@ impl Cluster {
         self.wait_nodes_up(n + 1).await;
     }
 
-    /// Waits until so many nodes are up.
+    /// Waits until exactly `nodes` nodes are up.
     pub async fn wait_nodes_up(&mut self, nodes: usize) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -195,7 +196,7 @@ impl Cluster {
         }
     }
 
-    /// Starts an agent again, or for the first time with a token.
+    /// Restarts an agent, or starts it for the first time with a join token.
     pub fn start_agent(&mut self, n: usize, token: Option<&str>) {
         let ports = self.ports.first + WORKLOAD_PORTS * n as u16;
         let data = self.agents[n].data().display().to_string();
@@ -208,7 +209,7 @@ impl Cluster {
         launch(&self.place, self.servers.len() + n, &mut self.agents[n], &args);
     }
 
-    /// Starts an agent with the identity of another one, as on a host that was made from a copy of its disk.
+    /// Starts an agent with another agent's identity, as on a host cloned from its disk.
     pub fn copy_agent(&mut self, of: usize) {
         let n = self.agents.len();
         let agent = member(self.dir.path(), "agent", n, &self.place);
@@ -222,28 +223,28 @@ impl Cluster {
         self.start_agent(n, None);
     }
 
-    /// Starts a server again that was killed or has ended.
+    /// Restarts a server that was killed or has exited.
     pub fn start_server(&mut self, n: usize) {
         let args = server_args(&self.servers[n], &self.place, n, None);
         launch(&self.place, n, &mut self.servers[n], &args);
     }
 
-    /// Throws away all that a server that does not run had; to come back it must join anew, under a new id.
+    /// Deletes the state of a stopped server. To come back, it must join again under a new id.
     pub fn wipe_server(&mut self, n: usize) {
         assert!(!self.servers[n].is_running(), "server {n} runs");
         fs::remove_dir_all(self.servers[n].data()).expect("its state can be removed");
     }
 
-    /// Starts a server that has nothing yet, or nothing any more, as a new one.
+    /// Joins a new or wiped server to the cluster.
     pub async fn join_server(&mut self, n: usize) {
         let token = self.join_token("server").await;
         let args = server_args(&self.servers[n], &self.place, n, Some(&token));
         launch(&self.place, n, &mut self.servers[n], &args);
     }
 
-    /// A token of any server that gives one.
+    /// Creates a join token on the first server that accepts the request.
     async fn join_token(&self, role: &str) -> String {
-        // An agent's role is the default, and not said.
+        // The role defaults to agent, so it is omitted.
         let body = if role == "agent" { json!({ "uses": 1 }) } else { json!({ "role": role, "uses": 1 }) };
         self.ask(
             "a join token",
@@ -256,7 +257,7 @@ impl Cluster {
         .await
     }
 
-    /// Asks one server after the other until `wanted` finds what it wants in a good answer.
+    /// Tries the servers in turn until `wanted` extracts a value from a successful response.
     async fn ask<T>(
         &self,
         what: &str,
@@ -295,25 +296,25 @@ impl Cluster {
         }
     }
 
-    /// Waits until that many servers have a vote and the leader hears all of them.
+    /// Waits until the leader sees exactly `voters` live voters.
     pub async fn wait_voters(&self, voters: usize) {
         let all = |view: &Value| {
             let servers = view["servers"].as_array()?;
             let voting = servers.iter().filter(|s| s["alive"] == true && (s["role"] == "leader" || s["role"] == "voter"));
-            // A server that knows of no leader tells whom it reaches itself.
+            // Without a leader, the response only reflects which servers the responder itself can reach.
             (view["leader"].is_u64() && voting.count() == voters).then_some(())
         };
         self.ask(&format!("{voters} voters"), all, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await;
     }
 
-    /// The number of the server that leads, as a majority of the servers that answer sees it.
+    /// The index of the leader, according to the first server whose response names one.
     pub async fn leader(&self) -> usize {
         let api = |view: &Value| {
             let leader = view["servers"].as_array()?.iter().find(|s| s["role"] == "leader")?;
             leader["api"].as_str().map(str::to_owned)
         };
         let address = self.ask("a leader", api, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await;
-        // Behind a proxy the host of the address is the same for all; the port tells them apart.
+        // Behind proxies all servers share a host, and only the port differs.
         let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let host = |text: &str| text.rsplit_once(':').map(|(host, _)| host.to_owned());
         let is = |m: &Member| port(&address) == Some(m.api.port()) && host(&address) == Some(m.api.ip().to_string());
@@ -327,7 +328,7 @@ impl Cluster {
         self.ask("a server's id", id, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await
     }
 
-    /// Nodes that are up, when a server can tell.
+    /// The number of nodes that are up, or `None` if no server responds.
     pub async fn nodes_up(&self) -> Option<usize> {
         for server in 0..self.api.servers() {
             if let Ok(answer) = self.api.get(server, "/v1/status", ANSWER).await
@@ -339,7 +340,8 @@ impl Cluster {
         None
     }
 
-    /// What `optimus ARGS` says on the host of server `n`, with its credentials; by itself it ends within seconds.
+    /// Runs `optimus ARGS` on the host of server `n` with that server's credentials. The command must exit on its own
+    /// within seconds.
     pub fn cli(&self, n: usize, args: &[&str]) -> Said {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
         let output = command(&self.place, n, &self.servers[n], &args).stdin(Stdio::null()).output().expect("the CLI runs");
@@ -354,7 +356,7 @@ impl Cluster {
         }
     }
 
-    /// The proxies, when the servers are behind some.
+    /// The proxies, when the servers are on loopback.
     pub fn proxies(&self) -> &[ChaosProxy] {
         match &self.place {
             Place::Proxies(proxies) => proxies,
@@ -380,7 +382,7 @@ fn member(root: &Path, role: &str, n: usize, place: &Place) -> Member {
     fs::create_dir_all(&dir).expect("a directory");
     let (api, peers) = match place {
         Place::Namespaces(network) => {
-            // Only servers have addresses others are told; an agent's are never used.
+            // Only servers advertise addresses. An agent's addresses are never used.
             let ip = network.address(n).into();
             (SocketAddr::new(ip, API_PORT), SocketAddr::new(ip, PEER_PORT))
         }
@@ -392,7 +394,7 @@ fn member(root: &Path, role: &str, n: usize, place: &Place) -> Member {
     Member { name, dir, child: None, env: Vec::new(), api, peers }
 }
 
-/// The one place that knows the flags of `optimus server`.
+/// Builds the arguments of `optimus server`.
 fn server_args(member: &Member, place: &Place, n: usize, join: Option<&str>) -> Vec<String> {
     let advertise = match place {
         Place::Namespaces(_) => member.peers,
@@ -418,7 +420,7 @@ fn launch(place: &Place, host: usize, member: &mut Member, args: &[String]) {
     member.child = Some(command.spawn().unwrap_or_else(|e| panic!("{} does not start: {e}", member.name)));
 }
 
-/// `optimus` on a host, with a member's configuration.
+/// Builds an `optimus` command that runs on a host with a member's configuration.
 fn command(place: &Place, host: usize, member: &Member, args: &[String]) -> Command {
     let program = bin_dir().join("optimus");
     let mut command = match place {

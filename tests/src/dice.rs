@@ -1,6 +1,6 @@
-//! Random numbers of tests: seeded, small, the same on every machine.
+//! A small seeded random number generator for tests. It gives the same sequence on every machine.
 
-/// splitmix64.
+/// A SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub struct Dice(pub u64);
 
@@ -13,28 +13,29 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// In `0..below`, which must not be 0.
+    /// Returns a number in `0..below`. `below` must not be 0.
     pub fn below(&mut self, below: u64) -> u64 {
         self.draw() % below
     }
 
-    /// In `0.0..1.0`.
+    /// Returns a number in `0.0..1.0`.
     pub fn fraction(&mut self) -> f64 {
         (self.draw() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// One of a list that is not empty.
+    /// Picks an element of a non-empty slice.
     pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize]
     }
 }
 
-/// The number in an environment variable, or `otherwise`. A value that is no number fails the test.
+/// Reads a number from an environment variable, or returns `default` if it is unset. Panics if the value is not a
+/// number.
 pub fn number_from_env(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
-/// A seed from `name`, or one of this moment.
+/// Reads a seed from the environment variable `name`, or derives one from the current time.
 pub fn seed_from_env(name: &str) -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
     number_from_env(name, now)

@@ -1,4 +1,5 @@
-//! A router in front of a real cluster: it follows the endpoint sets, and says what it has taken on (`docs/endpoints.md`).
+//! A test router in front of a real cluster. It watches the endpoint sets and acknowledges those it has applied
+//! (`docs/endpoints.md`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,14 +14,14 @@ use tokio::task::JoinSet;
 use crate::api_client::ApiClient;
 use crate::router::{Counts, Endpoint, EndpointSet, Router};
 
-/// How long an answer without news is waited for.
+/// Timeout of the long poll for endpoint changes.
 const WAIT: Duration = Duration::from_secs(20);
-/// Longest time between two acknowledgements: they tell what was counted.
+/// Maximum interval between acknowledgements, which also carry the traffic counters.
 const COUNTS_EVERY: Duration = Duration::from_millis(500);
-/// Pause after a server that did not answer.
+/// Delay before retrying a failed request.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// What the edge knows of a workload.
+/// The router's view of one workload's endpoints.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     pub set: EndpointSet,
@@ -28,26 +29,26 @@ pub struct Seen {
     pub releases: BTreeMap<String, u64>,
     /// Each endpoint's name, such as `web-0`.
     pub names: BTreeMap<String, String>,
-    /// When it was taken on.
+    /// When the set was received.
     pub at: Option<Instant>,
 }
 
-/// Follows the sets of all workloads, with a [`Router`] for each that it was asked to route.
+/// Watches the endpoint sets of all workloads, and runs a [`Router`] for each selected workload.
 pub struct Edge {
     routers: BTreeMap<String, Arc<Router>>,
     seen: watch::Receiver<BTreeMap<String, Seen>>,
-    /// The index that was acknowledged last, and when.
+    /// The last acknowledged index, and when it was acknowledged.
     acked: watch::Receiver<(u64, Option<Instant>)>,
-    /// True: what is taken on is not acknowledged.
+    /// While true, applied sets are not acknowledged.
     held: watch::Sender<bool>,
     _tasks: JoinSet<()>,
 }
 
 impl Edge {
-    /// A router called `name` in front of these workloads.
+    /// Starts a router called `name` in front of the given workloads.
     ///
     /// # Errors
-    /// When there are no ports.
+    /// Fails if no port is free.
     pub async fn start(api: ApiClient, name: &str, workloads: &[&str]) -> anyhow::Result<Edge> {
         let mut routers = BTreeMap::new();
         for workload in workloads {
@@ -68,28 +69,28 @@ impl Edge {
         &self.routers[workload]
     }
 
-    /// What is known of a workload now.
+    /// Returns the current view of a workload's endpoints.
     pub fn seen(&self, workload: &str) -> Seen {
         self.seen.borrow().get(workload).cloned().unwrap_or_default()
     }
 
-    /// The index acknowledged last, and when.
+    /// The last acknowledged index, and when it was acknowledged.
     pub fn acked(&self) -> (u64, Option<Instant>) {
         *self.acked.borrow()
     }
 
-    /// Takes sets on, but keeps silent about it for as long as `held`.
+    /// Withholds acknowledgements while `held` is true. Endpoint sets are still applied.
     pub fn hold(&self, held: bool) {
         self.held.send_replace(held);
     }
 }
 
-/// Asks for the sets and takes them on.
+/// The task that long-polls the endpoint sets and applies them.
 struct Follow {
     api: ApiClient,
     routers: BTreeMap<String, Arc<Router>>,
     see: watch::Sender<BTreeMap<String, Seen>>,
-    /// The index that was taken on.
+    /// The last applied index.
     take: watch::Sender<u64>,
 }
 
@@ -97,7 +98,7 @@ impl Follow {
     async fn run(self) {
         loop {
             if self.turn().await.is_err() {
-                tokio::time::sleep(AGAIN).await; // the server is away; ask again
+                tokio::time::sleep(AGAIN).await; // the server is unavailable; retry
             }
         }
     }
@@ -119,7 +120,8 @@ impl Follow {
             let router = Arc::clone(router);
             taking.spawn(async move { router.take(set).await });
         }
-        // Seen as soon as new requests go by it; taken on when the old ones are answered.
+        // A set is visible as soon as new requests use it. It counts as applied once requests to removed endpoints have
+        // finished.
         self.see.send_replace(all);
         while taking.join_next().await.is_some() {}
         self.take.send_replace(index);
@@ -127,7 +129,7 @@ impl Follow {
     }
 }
 
-/// Says what was taken on.
+/// The task that acknowledges applied endpoint sets.
 struct Tell {
     api: ApiClient,
     name: String,
@@ -140,7 +142,7 @@ struct Tell {
 
 impl Tell {
     async fn run(mut self) {
-        // At news, and now and then to tell what was counted.
+        // Acknowledge every change, and periodically to report the traffic counters.
         while !matches!(tokio::time::timeout(COUNTS_EVERY, self.taken.changed()).await, Ok(Err(_))) {
             while let Err(error) = self.turn().await {
                 eprintln!("{} could not say what it has taken on: {error:#}", self.name);

@@ -1,14 +1,16 @@
-//! Do the event streams that clients saw fit together?
+//! Checks that the event streams received by different clients are consistent.
 //!
-//! An event has a position, `(index, n)`: the place in the log and the number among the events of that entry. A stream is
-//! what one client saw of one server, in order; a reconnect with resume continues it. Rules: the position never goes back
-//! and never repeats; at one position every server tells the same; what another stream saw in between was either seen here
-//! as well or announced as missing by a marker.
+//! An event's position is `(index, n)`: its log index and its number among that entry's events. A stream is the ordered
+//! sequence that one client received from one server; a resumed connection continues it. The rules are:
+//!
+//! - Positions never decrease or repeat.
+//! - All servers report the same event at a position.
+//! - A stream skips no event that another stream received, unless a gap marker announces it.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Where an event stands.
+/// The position of an event in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Index of the log entry.
@@ -23,16 +25,16 @@ impl fmt::Display for Position {
     }
 }
 
-/// What a stream carries.
+/// One item of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// An event and all that it says.
+    /// An event and its full body.
     Event { at: Position, body: String },
-    /// The server said that it left something out here, or the client started over from here.
+    /// A gap marker: the server reported skipped events, or the client restarted the stream here.
     Gap,
 }
 
-/// What one client saw of one server.
+/// The items that one client received from one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stream {
     /// Name for messages.
@@ -41,7 +43,7 @@ pub struct Stream {
     pub items: Vec<Item>,
 }
 
-/// Why streams are not accepted.
+/// A violation of the stream rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("{stream}: {at} came twice")]
@@ -56,10 +58,10 @@ pub enum Fault {
     Disagree { at: Position, one: String, said_one: String, other: String, said_other: String },
 }
 
-/// Judges streams of one cluster together.
+/// Checks the streams of one cluster against each other.
 ///
 /// # Errors
-/// The first [`Fault`]: of a stream alone before those between streams.
+/// Returns the first [`StreamViolation`]. Violations within a stream come before those between streams.
 pub fn check(streams: &[Stream]) -> Result<(), Fault> {
     streams.iter().try_for_each(check_order)?;
     let mut all: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
@@ -76,7 +78,7 @@ pub fn check(streams: &[Stream]) -> Result<(), Fault> {
     streams.iter().try_for_each(|stream| check_gaps(stream, &all))
 }
 
-/// Positions rise, and inside an entry by one.
+/// Checks that positions increase, and that events of one entry are consecutive.
 fn check_order(stream: &Stream) -> Result<(), Fault> {
     let name = || stream.source.clone();
     let mut last: Option<Position> = None;
@@ -100,7 +102,7 @@ fn check_order(stream: &Stream) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Between two events of a stream lies nothing that another one saw, unless a marker says so.
+/// Checks that the stream skips no event seen by another stream, except at a gap marker.
 fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result<(), Fault> {
     let mut last: Option<Position> = None;
     for item in &stream.items {

@@ -1,8 +1,8 @@
-//! What the fuzzer throws bytes at, and a test replays the corpus through.
+//! The fuzz targets. A test also replays the corpus through them.
 //!
-//! A target panics when something is wrong: on a panic below it, and on a promise broken (a value that does not
-//! survive its own encoding, an error without a place). `fuzz/` includes this file by its path, so that it is built
-//! with coverage without the rest of the workspace: it may use the small crates only.
+//! A target panics if the code under test panics or breaks an invariant, such as a value that does not round-trip or an
+//! error without a source location. `fuzz/` includes this file by path, to build it with coverage but without the rest
+//! of the workspace. It may therefore use only the small crates.
 
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::join_token::JoinToken;
@@ -13,10 +13,10 @@ use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_core::state::{Proposal, State};
 use optimus_runner::{ExitRecord, Request, RunRecord, StartFile, Status};
 
-/// Takes bytes; panics when something is wrong.
+/// A fuzz target: takes input bytes and panics on a bug.
 pub type Target = fn(&[u8]);
 
-/// Every target by its name: its directory in `fuzz/corpus` and its binary in `fuzz/fuzz_targets`.
+/// All targets by name. The name is also the directory in `fuzz/corpus` and the binary in `fuzz/fuzz_targets`.
 pub const TARGETS: &[(&str, Target)] = &[
     ("frame", frame),
     ("envelope", envelope),
@@ -29,14 +29,14 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("runner_files", runner_files),
 ];
 
-/// A frame as it comes from the network.
+/// Decodes a network frame.
 pub fn frame(data: &[u8]) {
     let Some((head, payload)) = data.split_first_chunk::<{ codec::FRAME_HEAD }>() else { return };
     let Ok((kind, version, length)) = codec::frame_head(*head) else { return };
     assert!(length <= codec::FRAME_MAX);
     let payload = &payload[..payload.len().min(length)];
     let Ok(message) = Message::decode(kind, version, payload) else { return };
-    // Compared as bytes: a value may hold a NaN, which equals nothing.
+    // Compare the encodings, because a value may contain a NaN, which equals nothing.
     let again = message.encode();
     let (kind, version, _) = codec::frame_head(again[..codec::FRAME_HEAD].try_into().expect("a frame has a head")).expect("our own head");
     let back = Message::decode(kind, version, &again[codec::FRAME_HEAD..]).expect("our own frame");
@@ -51,7 +51,7 @@ pub fn frame(data: &[u8]) {
     }
 }
 
-/// A record as it comes from disk. The checksum is also set right, to get behind it.
+/// Decodes an on-disk record. The input is also wrapped with a valid checksum, to reach the code behind that check.
 pub fn envelope(data: &[u8]) {
     let opened = codec::open_envelope(data);
     if let Ok((kind, version, payload)) = &opened {
@@ -63,7 +63,7 @@ pub fn envelope(data: &[u8]) {
     assert!(matches!(codec::from_envelope::<ProjectSpec>(2, 1, &sealed), Err(DecodeError::Unknown { kind: 1, version: 1 })));
 }
 
-/// The values inside blobs and records, behind envelope and frame.
+/// Decodes the MessagePack values that envelopes and frames carry.
 pub fn msgpack(data: &[u8]) {
     let blob = Blob(data.to_vec());
     if let Ok(workload) = blob.open::<WorkloadSpec>() {
@@ -85,7 +85,7 @@ pub fn msgpack(data: &[u8]) {
     let _ = blob.open::<ProjectSpec>();
 }
 
-/// A project file.
+/// Parses a TOML project file.
 pub fn spec_toml(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     for environment in [None, Name::new("prod").ok()] {
@@ -94,11 +94,11 @@ pub fn spec_toml(data: &[u8]) {
     }
 }
 
-/// The same as JSON.
+/// Parses a JSON project file.
 pub fn spec_json(data: &[u8]) {
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(data) else { return };
     judge(spec::parse_json(&json, &context()), None);
-    // The typed form the API takes.
+    // The typed form that the API accepts.
     if let Ok(project) = serde_json::from_value::<ProjectSpec>(json) {
         let faults = spec::check(&project);
         if faults.is_empty() {
@@ -108,7 +108,7 @@ pub fn spec_json(data: &[u8]) {
     }
 }
 
-/// Names, sizes, spans, cores and command lines as people write them.
+/// Parses user-written names, sizes, durations, core counts and command lines.
 pub fn quantities(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(size) = text.parse::<Bytes>() {
@@ -128,7 +128,7 @@ pub fn quantities(data: &[u8]) {
     }
 }
 
-/// What is read must hold the rules and survive its encodings; what is refused must say where and why.
+/// Checks that an accepted spec is valid and round-trips, and that each error has a location and a message.
 fn judge(read: Result<Parsed, SpecErrors>, text: Option<&str>) {
     match read {
         Ok(parsed) => {
@@ -162,7 +162,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a good name")
 }
 
-/// Snapshots and commands of the log. A committed command may be strange, but never stops `apply`.
+/// Decodes snapshots and log commands. However odd a committed command is, `apply` must not panic.
 pub fn stored(data: &[u8]) {
     if let Ok(state) = State::from_bytes(data) {
         assert_eq!(State::from_bytes(&state.to_bytes()).expect("our own snapshot opens").digest(), state.digest());
@@ -175,7 +175,7 @@ pub fn stored(data: &[u8]) {
     }
 }
 
-/// The string an operator copies from one host to another.
+/// Decodes a join token.
 pub fn join_token(data: &[u8]) {
     if let Ok(token) = JoinToken::decode(&String::from_utf8_lossy(data)) {
         let again = JoinToken::decode(&token.encode()).expect("our own token");
@@ -183,7 +183,7 @@ pub fn join_token(data: &[u8]) {
     }
 }
 
-/// Files and words between an agent and its runners.
+/// Decodes the files and messages exchanged between an agent and its runners.
 pub fn runner_files(data: &[u8]) {
     if let Ok(start) = StartFile::decode(data) {
         assert_eq!(StartFile::decode(&start.encode()).ok(), Some(start));

@@ -1,4 +1,4 @@
-//! Runs the real `optimus` binary in directories, ports and cgroups of its own, and cleans up after it.
+//! Runs the real `optimus` binary with isolated directories, ports and cgroups, and cleans up afterwards.
 
 use std::fs;
 use std::io::Read;
@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 use optimus_agent::testing::Ports;
 use serde_json::Value;
 
-/// Longest any condition is waited for. Generous: the machine may be busy; a passing test never waits it out.
+/// Default timeout for any condition. It is generous because the machine may be busy; a passing test never reaches it.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Exit code of a verb that names something that is not there.
+/// Exit code of a command whose target does not exist.
 const NOT_FOUND: i32 = 3;
 
-/// Polls until `condition` gives a value; panics with `what` when patience is at its end.
+/// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
 pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     wait_long_for(PATIENCE, what, condition)
 }
 
-/// The same for what takes its time even when nothing else is to be done.
+/// Like [`wait_for`] with a custom timeout, for operations that are slow even on an idle machine.
 pub fn wait_long_for<T>(patience: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + patience;
     loop {
@@ -35,8 +35,8 @@ pub fn wait_long_for<T>(patience: Duration, what: &str, mut condition: impl FnMu
     }
 }
 
-/// The directory of the built binaries: beside the test binary, or `OPTIMUS_BIN`, for measurements with those that ship. They have no
-/// failpoints.
+/// The directory of the built binaries. It is next to the test binary, unless `OPTIMUS_BIN` selects release binaries
+/// for measurements. Those have no failpoints.
 pub fn bin_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("a test knows its own path");
     let beside = exe.parent().and_then(Path::parent).expect("target/PROFILE/deps/test");
@@ -50,17 +50,18 @@ pub fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
 }
 
-/// A TCP port that nobody listens on. It stays free for this process, however often what listens there is started again.
+/// Returns an unused TCP port. It stays reserved for this process, so its listener can be restarted any number of
+/// times.
 pub fn free_tcp_port() -> u16 {
     own_port(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
-/// The same of UDP.
+/// Like [`free_tcp_port`], for UDP.
 pub fn free_udp_port() -> u16 {
     own_port(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok())
 }
 
-/// The next of this process's own ports that is free; each comes again only after all others.
+/// Returns the next free port in this process's reserved range. Ports are reused round-robin.
 fn own_port(is_free: impl Fn(u16) -> bool) -> u16 {
     static OWN: LazyLock<Ports> = LazyLock::new(Ports::claim);
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -68,20 +69,20 @@ fn own_port(is_free: impl Fn(u16) -> bool) -> u16 {
     ports.find(|port| is_free(*port)).expect("a port that nobody listens on")
 }
 
-/// A place of its own for one test: data, configuration, ports. Everything started in it dies with it.
+/// An isolated environment for one test: data, configuration and ports. Dropping it kills everything started in it.
 pub struct Sandbox {
     pub dir: tempfile::TempDir,
-    /// Where its `optimus` lies: [`bin_dir`], unless a test moves it.
+    /// The directory of the `optimus` binary: [`bin_dir`], unless the test changes it.
     pub bin: PathBuf,
     pub api_port: u16,
     pub agent_port: u16,
-    /// First of [`Ports::COUNT`] ports for workloads, which no other test uses.
+    /// The first of [`Ports::COUNT`] workload ports, which no other test uses.
     pub workload_ports: u16,
     _ports: Ports,
     processes: Vec<Process>,
 }
 
-/// A running `optimus` role.
+/// A long-running `optimus` process, such as a server or agent.
 pub struct Process {
     pub child: Child,
     pub log: PathBuf,
@@ -101,7 +102,7 @@ impl Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-    /// Waits for the end and gives the exit code.
+    /// Waits for the process to exit and returns the exit code.
     pub fn wait(&mut self) -> Option<i32> {
         wait_for("a process to end", || self.child.try_wait().ok().flatten()).code()
     }
@@ -110,7 +111,7 @@ impl Process {
     }
 }
 
-/// What a finished command said.
+/// The exit code and output of a finished command.
 pub struct Said {
     pub code: i32,
     pub stdout: String,
@@ -125,7 +126,7 @@ impl Said {
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
-    /// Fails the test unless the command left with `code`.
+    /// Fails the test unless the command exited with `code`.
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "exit code\n-- stdout\n{}\n-- stderr\n{}", self.stdout, self.stderr);
@@ -135,7 +136,7 @@ impl Said {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("not JSON ({e}): {}\n{}", self.stdout, self.stderr))
     }
-    /// Both streams.
+    /// Standard output followed by standard error.
     pub fn all(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
@@ -165,7 +166,7 @@ impl Sandbox {
         self.dir.path().join(name)
     }
 
-    /// Writes a file below the sandbox and gives its directory.
+    /// Writes files into a directory of the sandbox and returns that directory.
     pub fn project(&self, name: &str, files: &[(&str, &str)]) -> PathBuf {
         let dir = self.path(name);
         fs::create_dir_all(&dir).expect("a directory");
@@ -175,12 +176,12 @@ impl Sandbox {
         dir
     }
 
-    /// `optimus ARGS` with this sandbox's configuration.
+    /// Builds the command `optimus ARGS` with this sandbox's configuration.
     pub fn command(&self, args: &[&str]) -> Command {
         self.command_of(&self.bin, args)
     }
 
-    /// The same with the binaries of another directory.
+    /// Like [`command`](Self::command), with the binaries in `bin`.
     pub fn command_of(&self, bin: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(bin.join("optimus"));
         command
@@ -195,18 +196,18 @@ impl Sandbox {
         command
     }
 
-    /// Runs a client verb to its end.
+    /// Runs a client command to completion.
     pub fn run(&self, args: &[&str]) -> Said {
         Said::of(self.command(args).output().expect("optimus runs"))
     }
 
-    /// Starts a long-running role; its output goes to `NAME.log`.
+    /// Starts a long-running process and returns its index. Its output goes to `NAME-INDEX.log`.
     pub fn start(&mut self, name: &str, args: &[&str]) -> usize {
         let command = self.command(args);
         self.start_command(name, command)
     }
 
-    /// Starts a prepared command as a role.
+    /// Like [`start`](Self::start), for a prepared command.
     pub fn start_command(&mut self, name: &str, mut command: Command) -> usize {
         let log = self.path(&format!("{name}-{}.log", self.processes.len()));
         let out = fs::File::create(&log).expect("a log file");
@@ -224,7 +225,7 @@ impl Sandbox {
         format!("{}-{}", self.workload_ports, self.workload_ports + 99)
     }
 
-    /// `optimus dev` with everything of its own, its node up: it answers before it has one.
+    /// Starts `optimus dev` and waits until its node is up. The API responds before the node exists.
     pub fn dev(&mut self, more: &[&str]) -> usize {
         let api = format!("127.0.0.1:{}", self.api_port);
         let agent = format!("127.0.0.1:{}", self.agent_port);
@@ -237,7 +238,7 @@ impl Sandbox {
         index
     }
 
-    /// `optimus server` alone.
+    /// Starts `optimus server` without an agent.
     pub fn server(&mut self) -> usize {
         let api = format!("127.0.0.1:{}", self.api_port);
         let agent = format!("127.0.0.1:{}", self.agent_port);
@@ -247,7 +248,7 @@ impl Sandbox {
         index
     }
 
-    /// `optimus agent`, joining with a new token (or coming back when it has joined).
+    /// Starts `optimus agent`. It joins with a new token unless it has joined before.
     pub fn agent(&mut self) -> usize {
         let ports = self.ports();
         let index = self.start_agent("agent", &ports, &[]);
@@ -255,20 +256,20 @@ impl Sandbox {
         index
     }
 
-    /// The agent that has joined, started again while no server may be there: nobody is asked whether it is up.
+    /// Restarts the joined agent without waiting for its node to be up, since the server may be down.
     pub fn agent_alone(&mut self) -> usize {
         let ports = self.ports();
         self.start_agent("agent", &ports, &[])
     }
 
-    /// The same with the binaries of another directory.
+    /// Like [`restart_agent`](Self::restart_agent), with the binaries in `bin`.
     pub fn agent_of(&mut self, bin: &Path) -> usize {
         let (data, ports) = (self.path("agent").display().to_string(), self.ports());
         let command = self.command_of(bin, &["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
         self.start_command("agent", command)
     }
 
-    /// Another agent called `name` on this machine, as the `n`th node. `ports` are a range of its own.
+    /// Starts another agent called `name` on this machine, as the `n`th node. `ports` must be a separate range.
     pub fn another_agent(&mut self, name: &str, n: usize, ports: &str) -> usize {
         let index = self.start_agent(name, ports, &["--name", name]);
         self.wait_up(index, n);
@@ -287,7 +288,7 @@ impl Sandbox {
         self.start(name, &args)
     }
 
-    /// Waits until `n` nodes are up, that of this process among them.
+    /// Waits until `n` nodes are up, including the node of process `index`.
     fn wait_up(&mut self, index: usize, n: usize) {
         wait_for("the node to be up", || {
             assert!(self.processes[index].is_running(), "it ended:\n{}", self.processes[index].output());
@@ -308,7 +309,7 @@ impl Sandbox {
         });
     }
 
-    /// `ps --json` of a workload: its copies that should run. None yet while it is not there.
+    /// Returns the workload's desired replicas from `ps --json`, or an empty list if the workload does not exist yet.
     pub fn copies(&self, workload: &str) -> Vec<Value> {
         let said = self.run(&["ps", workload, "--json"]);
         if said.code == NOT_FOUND {
@@ -317,7 +318,7 @@ impl Sandbox {
         said.expect(0).json()["items"].as_array().expect("a list").clone()
     }
 
-    /// Waits until `n` copies of a workload are ready, and gives them.
+    /// Waits until `n` replicas of a workload are ready, and returns them.
     pub fn ready_copies(&self, workload: &str, n: usize) -> Vec<Value> {
         wait_for(&format!("{n} ready copies of {workload}"), || {
             let copies = self.copies(workload);
@@ -338,7 +339,7 @@ impl Drop for Sandbox {
                 }
             }
         }
-        // Asked first: `dev` takes its control groups with it.
+        // Try a graceful stop first, so that `dev` removes its cgroups.
         for process in &mut self.processes {
             if process.is_running() {
                 process.signal(libc::SIGINT);
@@ -353,8 +354,8 @@ impl Drop for Sandbox {
     }
 }
 
-/// Ends what agents below `root` have started, and removes their control groups: copies outlive their agent by design, but must
-/// not outlive a test. `said`: the outputs of the agents.
+/// Kills the replicas started by agents under `root` and removes their cgroups. Replicas outlive their agent by design,
+/// but must not outlive a test. The iterator yields the agents' logs.
 pub fn end_copies(root: &Path, said: impl Iterator<Item = String>) {
     let left = pids_with(&root.display().to_string());
     for &pid in &left {
@@ -374,14 +375,14 @@ pub fn end_copies(root: &Path, said: impl Iterator<Item = String>) {
     }
 }
 
-/// The directory of control groups of an agent, by what it said when it started.
+/// Derives the name of an agent's cgroup directory from its startup log line.
 fn cgroup_owner(output: &str) -> Option<String> {
     let said = output.lines().find(|line| line.starts_with("Optimus agent "))?;
     let node: optimus_common::NodeId = said.rsplit(", node ").next()?.trim().parse().ok()?;
     Some(format!("optimus-{}", node.short()))
 }
 
-/// Removes an agent's directory in every tree of control groups, with the empty groups in it.
+/// Removes an agent's directory, and the empty cgroups in it, from every cgroup hierarchy.
 fn remove_groups(owner: &str) {
     let trees = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|entry| entry.path().join(owner));
     for tree in trees.filter(|tree| tree.is_dir()) {
@@ -392,7 +393,7 @@ fn remove_groups(owner: &str) {
     }
 }
 
-/// Processes whose command line or environment names `text`.
+/// Returns the processes whose command line or environment contains `text`.
 pub fn pids_with(text: &str) -> Vec<i32> {
     let mut found = Vec::new();
     let Ok(entries) = fs::read_dir("/proc") else { return found };
@@ -413,7 +414,7 @@ pub fn pids_with(text: &str) -> Vec<i32> {
     found
 }
 
-/// `GET path` on a loopback port, over plain HTTP/1.0: status and body.
+/// Sends `GET path` to a loopback port over plain HTTP/1.0. Returns the status and body.
 pub fn http_get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     use std::io::Write;
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -426,7 +427,7 @@ pub fn http_get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     Ok((status, body))
 }
 
-/// Port of a copy by name of the port.
+/// Returns the first port of a replica.
 pub fn port_of(copy: &Value) -> u16 {
     let ports = copy["ports"].as_object().expect("ports");
     ports.values().next().and_then(Value::as_u64).expect("a port") as u16
@@ -436,19 +437,19 @@ pub fn pid_of(copy: &Value) -> i32 {
     copy["pid"].as_i64().expect("a pid") as i32
 }
 
-/// Sends a process a signal, if it is there.
+/// Sends a signal to a process, if it exists.
 pub fn send(pid: i32, signal: i32) {
     // SAFETY: plain kill(2).
     unsafe { libc::kill(pid, signal) };
 }
 
-/// The process that started this one, or took it in.
+/// Returns the pid of the process's current parent.
 pub fn parent_of(pid: i32) -> i32 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a process");
     stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok()).expect("its parent")
 }
 
-/// Whether a process runs; a zombie is dead.
+/// Whether a process is running. A zombie counts as dead.
 pub fn alive(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| !s.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'))
 }

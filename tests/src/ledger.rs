@@ -1,4 +1,4 @@
-//! A replicated machine that notices when anything was lost, doubled, reordered or torn; for tests that kill its host.
+//! A replicated state machine for crash tests. It detects lost, duplicated, reordered and torn writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use optimus_control_plane::raft::{Capture, Machine};
 use serde::{Deserialize, Serialize};
 
-/// Most faults that are kept; one is enough to fail.
+/// Maximum number of recorded faults. One is enough to fail a test.
 const FAULTS_MAX: usize = 10;
 
-/// A client's next write.
+/// One write by a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     pub client: u64,
-    /// 1, 2, 3, ... of this client.
+    /// The per-client sequence number, starting at 1.
     pub sequence: u64,
-    /// What [`filling`] gives for the two above.
+    /// The bytes that [`payload`] returns for this client and sequence number.
     pub filling: Vec<u8>,
 }
 
@@ -25,12 +25,12 @@ impl Write {
     }
 }
 
-/// Clients from here on write [`LARGE`] each time.
+/// The first client number whose writes are [`LARGE`] bytes each.
 pub const LARGE_FROM: u64 = 100;
 /// Bytes of a large write.
 const LARGE: u64 = 96 << 10;
 
-/// Bytes that only this write has: up to 2 KiB, or [`LARGE`].
+/// Generates bytes unique to this write: up to 2 KiB, or [`LARGE`].
 fn filling(client: u64, sequence: u64) -> Vec<u8> {
     let mut seed = client.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sequence.wrapping_mul(0xd6e8_feb8_6659_fd93);
     let length = if (LARGE_FROM..LARGE_FROM * 2).contains(&client) { LARGE } else { (seed >> 7) % 2048 };
@@ -41,7 +41,7 @@ fn filling(client: u64, sequence: u64) -> Vec<u8> {
     (0..length).map(byte).collect()
 }
 
-/// A write that took effect.
+/// An applied write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Done {
     /// Index of the log entry.
@@ -50,17 +50,17 @@ pub struct Done {
     pub sequence: u64,
 }
 
-/// The state: every write there was, in order.
+/// The replicated state: every applied write, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     pub history: Vec<Done>,
     pub last: BTreeMap<u64, u64>,
-    /// What cannot happen and did.
+    /// Invariant violations found while applying writes.
     pub faults: Vec<String>,
 }
 
 impl Ledger {
-    /// What is wrong with a recovered ledger, given the acknowledgements clients had before: nothing, if all is well.
+    /// Checks a recovered ledger against the writes acknowledged before the crash, and returns all violations.
     pub fn faults_against(&self, acknowledged: &[Done]) -> Vec<String> {
         let mut faults = self.faults.clone();
         if let Some(pair) = self.history.windows(2).find(|pair| pair[0].index > pair[1].index) {
@@ -80,7 +80,8 @@ impl Ledger {
     }
 }
 
-/// [`Ledger`] as a replicated machine. Clones share one ledger: one goes into the node, another looks.
+/// [`Ledger`] as a replicated state machine. Clones share one ledger, so a test can inspect the one it gave to the
+/// node.
 #[derive(Clone, Default)]
 pub struct LedgerMachine(Arc<Mutex<Ledger>>);
 

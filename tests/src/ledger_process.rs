@@ -1,4 +1,4 @@
-//! The program `optimus-test-ledger` as a process that tests freeze and kill, with what it acknowledged.
+//! Runs `optimus-test-ledger` as a child process that tests can freeze and kill, and collects its acknowledged writes.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -12,7 +12,7 @@ use optimus_host::failpoint;
 use crate::harness::PATIENCE;
 use crate::ledger::{Done, Ledger};
 
-/// A writer at work. It is killed with this value.
+/// A running writer process. Dropping it kills the process.
 pub struct Writer {
     child: Child,
     acknowledged: Arc<Mutex<Vec<Done>>>,
@@ -20,7 +20,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts writing into `dir`; large writes when a failpoint waits for a compaction. `syncs`: how many syncs are real, all when none; `failpoints` as in [`failpoint`].
+    /// Starts writing into `dir`. Writes are large if a failpoint needs a compaction. `syncs` is the number of syncs
+    /// that really happen (`None` for all). `failpoints` uses the syntax of [`failpoint`].
     pub fn start(program: &Path, dir: &Path, seed: u64, syncs: Option<u64>, failpoints: &str) -> Self {
         let mut command = Command::new(program);
         command.arg(if failpoints.contains("compact.") { "large" } else { "write" }).arg(dir).arg(seed.to_string());
@@ -41,7 +42,7 @@ impl Writer {
         Self { child, acknowledged, reader: Some(reader) }
     }
 
-    /// Writes acknowledged so far, as far as they have been read.
+    /// The number of acknowledgements read so far.
     pub fn acknowledged(&self) -> usize {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
@@ -57,7 +58,7 @@ impl Writer {
         }
     }
 
-    /// Waits for that many acknowledgements.
+    /// Waits for `n` acknowledgements.
     pub fn wait_acknowledged(&mut self, n: usize) {
         self.poll("acknowledgements", |writer| writer.acknowledged() >= n);
     }
@@ -69,7 +70,7 @@ impl Writer {
         self.wait_stopped();
     }
 
-    /// Waits until it has frozen, by itself or by [`stop`](Self::stop): every thread of it.
+    /// Waits until every thread has stopped, either at a failpoint or through [`stop`](Self::stop).
     pub fn wait_stopped(&mut self) {
         self.poll("the writer to stop", |writer| {
             let tasks = std::fs::read_dir(format!("/proc/{}/task", writer.child.id())).map(|tasks| tasks.flatten().collect::<Vec<_>>());
@@ -77,7 +78,7 @@ impl Writer {
         });
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub fn wait_ended(&mut self) -> ExitStatus {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -89,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// Kills it, and gives everything it ever acknowledged.
+    /// Kills the process and returns every write it acknowledged.
     pub fn kill(mut self) -> Vec<Done> {
         self.end();
         std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner))
@@ -110,16 +111,16 @@ impl Drop for Writer {
     }
 }
 
-/// The state letter in a `stat` file of procfs; it stands behind the name, which is in brackets.
+/// Reads the state letter from a procfs `stat` file. It follows the command name, which is in parentheses.
 fn state(dir: &Path) -> Option<char> {
     let text = std::fs::read_to_string(dir.join("stat")).ok()?;
     text.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
-/// Opens what is in `dir`, lets it take writes, and gives what was found.
+/// Recovers the ledger in `dir`, checks that it accepts writes, and returns the recovered state.
 ///
 /// # Errors
-/// What the program said: the store does not open, or does not work.
+/// Returns the program's error output if the store does not open or does not work.
 pub fn read(program: &Path, dir: &Path) -> Result<Ledger, String> {
     let output =
         Command::new(program).arg("read").arg(dir).env("RUST_BACKTRACE", "0").stdin(Stdio::null()).output().expect("the reader starts");

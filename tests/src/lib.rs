@@ -1,4 +1,4 @@
-//! Tests that see all crates, and what they share.
+//! Shared support code for the integration tests and benchmarks that span all crates.
 
 pub mod api_client;
 pub mod chaos_proxy;

@@ -1,9 +1,10 @@
-//! Clients that write and read registers through all servers of a cluster, and listeners on its events.
+//! Load generators for cluster tests: clients that read and write registers through all servers, and event stream
+//! listeners.
 //!
-//! A register is a workload with no copies and one variable in its environment: written by a deploy, read by a
-//! linearizable GET. A write is sent again under the same idempotency key, to any server, until it is acknowledged or given
-//! up; given up means its outcome is unknown. The history goes to [`linearizability`](crate::linearizability), the events
-//! to [`event_stream`](crate::event_stream).
+//! A register is a workload with zero replicas and one environment variable. A deploy writes it and a linearizable GET
+//! reads it. A write is retried on any server with the same idempotency key until it is acknowledged or abandoned. An
+//! abandoned write has an unknown outcome. [`linearizability`](crate::linearizability) checks the history, and
+//! [`event_stream`](crate::event_stream) checks the events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,17 +18,17 @@ use crate::dice::Dice;
 use crate::event_stream::{Item, Position, Stream};
 use crate::linearizability::{Kind, Op, check};
 
-/// Longest wait for one answer; then the request goes to another server.
+/// Timeout of one request. After it, the client tries another server.
 const TRY: Duration = Duration::from_secs(1);
-/// Longest time a write is tried; then its outcome is unknown.
+/// Total time a write is retried before its outcome is recorded as unknown.
 const GIVE_UP: Duration = Duration::from_secs(15);
-/// Pause before the next try after a refusal.
+/// Delay before retrying a failed request.
 const AGAIN: Duration = Duration::from_millis(20);
-/// Longest pause between two operations of a client.
+/// Maximum pause between two operations of a client.
 const PACE_MS: u64 = 10;
 const PROJECT: &str = "chaos";
 
-/// Clients at work.
+/// A set of running clients.
 pub struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -37,23 +38,23 @@ pub struct Load {
     started: Instant,
 }
 
-/// What clients saw.
+/// The operations that the clients recorded.
 pub struct History {
     pub ops: Vec<Op>,
 }
 
 impl History {
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     pub fn acknowledged(&self) -> usize {
         self.writes().filter(|op| op.end.is_some()).count()
     }
 
-    /// Writes of unknown outcome.
+    /// The number of writes with an unknown outcome.
     pub fn unknown(&self) -> usize {
         self.writes().filter(|op| op.end.is_none()).count()
     }
 
-    /// Reads that were answered.
+    /// The number of answered reads.
     pub fn reads(&self) -> usize {
         self.ops.iter().filter(|op| matches!(op.kind, Kind::Read(_)) && op.end.is_some()).count()
     }
@@ -62,8 +63,8 @@ impl History {
         self.ops.iter().filter(|op| matches!(op.kind, Kind::Write(_)))
     }
 
-    /// The longest time in which no write was acknowledged, of all that ended within `within` (microseconds of the load). The first
-    /// one began with the last acknowledgement before it.
+    /// The longest interval without an acknowledged write, among intervals that end in `within` (microseconds since the
+    /// load started). The first interval starts at the last acknowledgement before `within`.
     pub fn longest_gap(&self, within: std::ops::Range<u64>) -> Duration {
         let ends = || self.writes().filter_map(|op| op.end);
         let before = ends().filter(|end| *end < within.start).max().unwrap_or(within.start);
@@ -72,7 +73,7 @@ impl History {
         Duration::from_micros(seen.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
     }
 
-    /// Fails the test when no order explains what clients saw.
+    /// Fails the test if the history is not linearizable.
     #[track_caller]
     pub fn expect_linearizable(&self) {
         if let Err(violation) = check(&self.ops) {
@@ -82,12 +83,13 @@ impl History {
 }
 
 impl Load {
-    /// `clients` writing and reading `registers`, each by its own dice.
+    /// Starts `clients` clients on `registers` registers. Each client has its own random generator.
     pub fn start(api: &ApiClient, clients: u32, registers: u64, seed: u64) -> Self {
         Self::reading(api, clients, registers, seed, "linearizable")
     }
 
-    /// The same with reads that may be old: a history of which the checker must refuse, to prove that it looks.
+    /// Like [`start`](Self::start), but with stale reads. The checker must reject such a history, which proves that it
+    /// works.
     pub fn start_stale(api: &ApiClient, clients: u32, registers: u64, seed: u64) -> Self {
         Self::reading(api, clients, registers, seed, "stale")
     }
@@ -105,17 +107,17 @@ impl Load {
         Self { stop, acknowledged, clients: tasks, api: api.clone(), registers, started }
     }
 
-    /// Microseconds since the start: the clock of the history.
+    /// Microseconds since the load started. The history uses this clock.
     pub fn now(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }
 
-    /// Writes acknowledged so far.
+    /// The number of writes acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until that many further writes are acknowledged.
+    /// Waits until `writes` more writes are acknowledged.
     pub async fn wait_more(&self, writes: u64) {
         let (end, wanted) = (Instant::now() + crate::harness::PATIENCE, self.acknowledged() + writes);
         while self.acknowledged() < wanted {
@@ -124,7 +126,7 @@ impl Load {
         }
     }
 
-    /// Ends the clients, reads every register once through every server, and gives what was seen.
+    /// Stops the clients, reads every register once through every server, and returns the history.
     pub async fn stop(mut self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         let mut ops = Vec::new();
@@ -187,7 +189,7 @@ impl Client {
         let (key, body) = (format!("write-{}-{value}", self.started.elapsed().as_nanos()), spec(register, value));
         let call = self.now();
         let mut end = None;
-        // Some clients do not ask again, so that there are outcomes nobody knows.
+        // Some writes are not retried, so that the history contains unknown outcomes.
         let patience = if self.dice.below(4) == 0 { Duration::ZERO } else { GIVE_UP };
         while end.is_none() {
             let server = self.server();
@@ -216,7 +218,7 @@ fn name(register: u64) -> String {
     format!("register-{register}")
 }
 
-/// One read; none when it was not answered.
+/// Reads a register. Returns `None` if the server did not answer.
 async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) -> Option<Kind> {
     let path = format!("/v1/projects/{PROJECT}/envs/dev/workloads/{}?consistency={consistency}", name(register));
     let answer = api.get(server, &path, TRY).await.ok()?;
@@ -231,7 +233,7 @@ async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) 
     }
 }
 
-/// The deploy that sets a register.
+/// Builds the deploy request that sets a register.
 pub fn spec(register: u64, value: u64) -> Value {
     use optimus_common::spec::{Context, parse_toml};
     let text =
@@ -241,13 +243,13 @@ pub fn spec(register: u64, value: u64) -> Value {
     json!(parsed.spec)
 }
 
-/// Listeners, one on each server.
+/// One event stream listener per server.
 pub struct Listeners {
     stop: Arc<AtomicBool>,
     listeners: JoinSet<Stream>,
 }
 
-/// Longest silence of a stream before the listener connects anew; servers send a blank line every 10 s.
+/// A listener reconnects after this much silence. Servers send a blank line every 10 s.
 const SILENCE: Duration = Duration::from_secs(15);
 
 impl Listeners {
@@ -260,7 +262,7 @@ impl Listeners {
         Self { stop, listeners }
     }
 
-    /// Ends them and gives what each saw.
+    /// Stops the listeners and returns the stream that each received.
     pub async fn stop(mut self) -> Vec<Stream> {
         self.stop.store(true, Ordering::Relaxed);
         let mut streams = Vec::new();
@@ -275,8 +277,8 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
     let mut stream = Stream { source: format!("server {server}"), items: Vec::new() };
     let mut last: Option<Position> = None;
     while !stop.load(Ordering::Relaxed) {
-        // The last entry may not have been sent in full: it is asked for again, and what was seen of it is left out. Without one it
-        // begins with the newest: the first ones may not be kept any more.
+        // The last entry may have been cut off, so request it again and skip the events already seen. Without a
+        // position, start at the newest event, because the oldest may have expired.
         let since = last.map_or_else(String::new, |at| format!("&since={}", at.index.saturating_sub(1)));
         match api.stream(server, &format!("/v1/events?follow=true{since}")).await {
             Ok(response) if response.status() == 200 => follow(response, &mut stream, &mut last, &stop).await,
@@ -290,7 +292,7 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
     stream
 }
 
-/// Reads lines until the connection ends. Half a line at its end does not count.
+/// Reads events until the connection ends. A partial last line is discarded.
 async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut Option<Position>, stop: &AtomicBool) {
     let resumed = *last;
     let (mut text, mut heard) = (Vec::new(), Instant::now());
@@ -319,7 +321,7 @@ async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut
     }
 }
 
-/// Waits until all servers have applied the same entries, and fails if their states then differ.
+/// Waits until all servers have applied the same entries, then asserts that their state digests match.
 pub async fn expect_same_state(api: &ApiClient) {
     let end = Instant::now() + crate::harness::PATIENCE;
     loop {

@@ -1,8 +1,8 @@
-//! A file system in a file, behind a loop device: a disk whose power can be cut.
+//! A file system on a loop device, used to simulate power loss.
 //!
-//! What a program wrote and synced has reached the file behind the device; what it only wrote is in the page cache of the
-//! file system above. So a copy of that file, taken at one moment, is what a disk holds after the power went at that
-//! moment, and mounting the copy replays the journal as a boot would.
+//! Synced data has reached the image file, while unsynced data is still in the page cache of the mounted file system. A
+//! point-in-time copy of the image therefore equals the disk after a power cut at that moment. Mounting the copy
+//! replays the journal, as a reboot would.
 
 use std::fs;
 use std::io;
@@ -10,19 +10,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Directories of images begin so, then the id of the process they belong to.
+/// Prefix of image directory names. The owner's pid follows it.
 const PREFIX: &str = "optimus-loop-";
-/// Bytes of an image; sparse, so that only what is written takes room.
+/// Image size in bytes. The file is sparse, so only written data takes up space.
 const SIZE: u64 = 256 << 20;
-/// Copies of an image that may be disturbed by a write of the kernel before this is given up.
+/// Maximum attempts to copy an image without the kernel writing to it meanwhile.
 const COPY_ATTEMPTS: usize = 20;
-/// Attempts to get a free loop device; another process may take the one that was found.
+/// Maximum attempts to attach a loop device. Another process may take the free device first.
 const ATTACH_ATTEMPTS: usize = 10;
 
-/// Runs a program to its end.
+/// Runs a program to completion.
 ///
 /// # Errors
-/// What it said, with its arguments, when it did not leave with 0.
+/// Fails on a non-zero exit code. The error contains the arguments and standard error.
 pub fn run(program: &str, args: &[&str]) -> io::Result<Output> {
     let output = Command::new(program).args(args).output()?;
     if !output.status.success() {
@@ -32,7 +32,7 @@ pub fn run(program: &str, args: &[&str]) -> io::Result<Output> {
     Ok(output)
 }
 
-/// A mounted image, in a directory of its own; unmounted, detached and removed with this value.
+/// A mounted image in its own directory. Dropping it unmounts, detaches and deletes the image.
 #[derive(Debug)]
 pub struct LoopImage {
     dir: PathBuf,
@@ -41,10 +41,10 @@ pub struct LoopImage {
 }
 
 impl LoopImage {
-    /// A new, empty file system.
+    /// Creates and mounts an empty file system.
     ///
     /// # Errors
-    /// What the tools said; they need root and loop devices.
+    /// Fails if a system tool fails. The tools need root and loop devices.
     pub fn new() -> io::Result<Self> {
         let image = Self::prepare()?;
         let file = fs::File::create(image.file())?;
@@ -66,7 +66,7 @@ impl LoopImage {
         self.dir.join("image")
     }
 
-    /// Where the file system is mounted.
+    /// The mount point.
     pub fn path(&self) -> PathBuf {
         self.dir.join("mount")
     }
@@ -83,22 +83,24 @@ impl LoopImage {
             }
         };
         self.device = Some(device.clone());
-        // The journal's own clock would only write what nobody asked to be durable: make the cut as hard as it can be.
+        // A long commit interval stops the journal from persisting unsynced data, which makes the power cut as harsh as
+        // possible.
         run("mount", &["-t", "ext4", "-o", "commit=600", &device, &self.path().display().to_string()])?;
         self.mounted = true;
         Ok(self)
     }
 
-    /// What the disk holds now, as a new mounted image. Nobody may be writing to this one.
+    /// Simulates a power cut: returns the current disk contents as a new mounted image. No process may be writing to
+    /// this image.
     ///
     /// # Errors
-    /// What the tools said, or that the kernel did not stop writing.
+    /// Fails if a system tool fails or the kernel does not stop writing.
     pub fn cut(&self) -> io::Result<LoopImage> {
         for _ in 0..COPY_ATTEMPTS {
             let before = self.writes()?;
             let copy = Self::prepare()?;
             run("cp", &["--sparse=always", &self.file().display().to_string(), &copy.file().display().to_string()])?;
-            // A copy during which something was written is of no single moment: no power cut looks like it.
+            // A copy that overlaps a write is not a point-in-time image, and no power cut could produce it.
             if before.in_flight == 0 && self.writes()? == before {
                 return copy.mount();
             }
@@ -140,7 +142,7 @@ impl Drop for LoopImage {
 
 fn unmount(path: &Path) {
     let path = path.display().to_string();
-    // Lazily if it must be: a process that was killed a moment ago may still hold it.
+    // Fall back to a lazy unmount, since a process that was just killed may still hold the mount.
     if run("umount", &[&path]).is_err()
         && let Err(e) = run("umount", &["--lazy", &path])
     {
@@ -154,7 +156,7 @@ fn detach(device: &str) {
     }
 }
 
-/// Removes what a test process that was killed has left: mounts, loop devices and files.
+/// Removes the mounts, loop devices and files left behind by killed test processes.
 pub fn sweep() {
     let root = std::env::temp_dir();
     let Ok(entries) = fs::read_dir(&root) else { return };

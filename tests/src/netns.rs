@@ -1,13 +1,13 @@
-//! Hosts of a test cluster as network namespaces on one bridge, and faults between them.
+//! A test network: each host is a network namespace on one bridge, with fault injection between hosts.
 //!
 //! ```text
 //! this process, 10.x.y.1 --veth--+            +--veth-- host 0, 10.x.y.10
 //!                                +-- bridge --+
 //!                                    (hub)    +--veth-- host 1, 10.x.y.11 ...
 //! ```
-//! The bridge has a namespace of its own, the hub: in that of this process the machine's own firewall might filter it.
-//! Faults are iptables rules inside the namespaces, on what comes in from the other hosts. What this process sends and
-//! receives is left alone: its clients see every host, also those that do not see each other.
+//! The bridge has its own namespace, the hub, because the machine's firewall might filter it in this process's
+//! namespace. Faults are iptables rules on each namespace's incoming traffic from other hosts. Traffic of this process
+//! is never filtered, so its clients reach every host even during a partition.
 
 use std::fs;
 use std::io;
@@ -18,22 +18,22 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::loop_image::run;
 
-/// Names of namespaces and devices begin so, then the id of the process they belong to, in hex.
+/// Prefix of namespace and device names. The owner's pid follows it, in hex.
 const PREFIX: &str = "opx";
 /// Last byte of the first host's address.
 const FIRST: u8 = 10;
-/// Most hosts of one network.
+/// Maximum number of hosts in one network.
 pub const HOSTS_MAX: usize = 100;
-/// Networks tried before it is given up: another may use the same addresses.
+/// Maximum number of subnets to try, since another network may use the same addresses.
 const ATTEMPTS: u32 = 20;
 
-/// A network with its hosts; taken down with this value.
+/// A network and its hosts. Dropping it tears everything down.
 #[derive(Debug)]
 pub struct Network {
-    /// Begins all names.
+    /// Prefix of all names in this network.
     id: String,
     prefix: [u8; 3],
-    /// Whether this process has a device in it.
+    /// Whether this process's veth device has been created.
     linked: bool,
     hosts: usize,
 }
@@ -43,10 +43,10 @@ fn ip(args: &[&str]) -> io::Result<()> {
 }
 
 impl Network {
-    /// A network of `hosts` namespaces.
+    /// Creates a network of `hosts` namespaces.
     ///
     /// # Errors
-    /// What the tools said; they need root.
+    /// Fails if a system tool fails. The tools need root.
     pub fn new(hosts: usize) -> io::Result<Self> {
         assert!(hosts <= HOSTS_MAX, "{hosts} hosts are more than {HOSTS_MAX}");
         static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -54,7 +54,7 @@ impl Network {
         for _ in 0..ATTEMPTS {
             let n = NEXT.fetch_add(1, Ordering::Relaxed);
             let spread = (pid.wrapping_mul(0x9e37_79b1) >> 8).wrapping_add(n.wrapping_mul(257));
-            // 10.64.0.0 to 10.127.255.0: away from what hosts and containers usually have.
+            // Use 10.64.0.0 to 10.127.255.0, which hosts and containers rarely use.
             let prefix = [10, 64 + (spread >> 8) as u8 % 64, spread as u8];
             if in_use(prefix)? {
                 continue;
@@ -120,7 +120,8 @@ impl Network {
         self.hosts
     }
 
-    /// `program` inside a host; arguments are added by the caller. The process is the program itself, not a wrapper.
+    /// Builds a command that runs `program` in a host's namespace. The caller adds arguments. The child process is the
+    /// program itself, not a wrapper.
     pub fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace(host)]).arg(program);
@@ -131,18 +132,18 @@ impl Network {
         run("ip", &[&["netns", "exec", &self.namespace(host), "iptables", "-w"], args].concat()).map(drop)
     }
 
-    /// From now on nothing that `from` sends reaches `to`; the other direction works.
+    /// Drops all packets from `from` to `to`. The other direction is unaffected.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn cut(&self, from: usize, to: usize) -> io::Result<()> {
         self.rule(to, &["-A", "INPUT", "-s", &self.address(from).to_string(), "-j", "DROP"])
     }
 
-    /// Nothing passes between `host` and the others, this process excepted.
+    /// Drops all packets between `host` and the other hosts. This process can still reach it.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn isolate(&self, host: usize) -> io::Result<()> {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| {
             self.cut(other, host)?;
@@ -150,26 +151,26 @@ impl Network {
         })
     }
 
-    /// What `host` sends reaches none of the others, but it hears them.
+    /// Drops all packets from `host` to the other hosts. It still receives theirs.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn mute(&self, host: usize) -> io::Result<()> {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(host, other))
     }
 
-    /// `host` hears none of the others, but they hear it.
+    /// Drops all packets from the other hosts to `host`. They still receive its packets.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn deafen(&self, host: usize) -> io::Result<()> {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(other, host))
     }
 
-    /// Every host loses that share of what comes in from other hosts, 0.0 to 1.0.
+    /// Drops the fraction `share` (0.0 to 1.0) of all packets between hosts.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn lose(&self, share: f64) -> io::Result<()> {
         let (client, share) = (self.client().to_string(), format!("{share:.4}"));
         (0..self.hosts).try_for_each(|host| {
@@ -178,10 +179,10 @@ impl Network {
         })
     }
 
-    /// Everything passes again.
+    /// Removes all faults.
     ///
     /// # Errors
-    /// What iptables said.
+    /// Fails if iptables fails.
     pub fn heal(&self) -> io::Result<()> {
         (0..self.hosts).try_for_each(|host| self.rule(host, &["-F", "INPUT"]))
     }
@@ -189,7 +190,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // The other devices go with the namespaces they are in, a moment later.
+        // The other devices disappear shortly after their namespaces are deleted.
         if self.linked
             && let Err(e) = ip(&["link", "delete", &self.link()])
         {
@@ -205,12 +206,12 @@ fn remove(namespace: &str) {
     }
 }
 
-/// Several networks of one process differ in a letter; a process has few.
+/// The letter that distinguishes the networks of one process. A process has only a few.
 fn letter(n: u32) -> char {
     char::from(b'g' + (n % 16) as u8)
 }
 
-/// Whether this host has an address or a route of that network.
+/// Whether this host already has an address or route in the subnet.
 fn in_use(prefix: [u8; 3]) -> io::Result<bool> {
     let [a, b, c] = prefix;
     let start = format!("{a}.{b}.{c}.");
@@ -219,14 +220,14 @@ fn in_use(prefix: [u8; 3]) -> io::Result<bool> {
     Ok(text.split_whitespace().any(|word| word.starts_with(&start)))
 }
 
-/// The process that a name of ours belongs to.
+/// Extracts the owner's pid from a namespace or device name.
 fn owner(name: &str) -> Option<u32> {
     let rest = name.strip_prefix(PREFIX)?;
     let hex = rest.split(|c: char| !c.is_ascii_hexdigit()).next()?;
     u32::from_str_radix(hex, 16).ok()
 }
 
-/// Takes down what a test process that was killed has left.
+/// Removes the namespaces left behind by killed test processes.
 pub fn sweep() {
     let stale = |name: &String| owner(name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
     let entries = fs::read_dir("/run/netns").into_iter().flatten().flatten();

@@ -1,7 +1,7 @@
-//! A small HTTP/1.1 router: what an ingress does with weighted endpoint sets, and nothing else.
+//! A minimal HTTP/1.1 router that balances requests over a weighted endpoint set, as an ingress does.
 //!
-//! Every request goes to one endpoint over a connection of its own and is never tried again, so each mistake of the order
-//! "out of the set, drained, stopped" is a failed request that is counted.
+//! Each request uses its own connection to one endpoint and is never retried. Any violation of the order "remove from
+//! the set, drain, stop" therefore shows up as a counted failure.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,14 +18,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Longest time a removed endpoint's requests are waited for before its set is acknowledged.
+/// Maximum time to wait for a removed endpoint's requests before acknowledging the new set.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// Longest body passed on, either way.
+/// Maximum request or response body size.
 const BODY_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The copy.
+    /// The allocation id.
     pub id: String,
     pub address: SocketAddr,
     pub weight: u32,
@@ -40,22 +40,22 @@ pub struct EndpointSet {
 #[derive(Default)]
 struct Table {
     set: EndpointSet,
-    /// Smooth weighted round robin, as nginx does it: what each endpoint is owed.
+    /// The current weight of each endpoint for smooth weighted round robin, as in nginx.
     owed: BTreeMap<String, i64>,
-    /// Requests under way, by endpoint.
+    /// In-flight requests by endpoint.
     open: BTreeMap<String, u64>,
     served: BTreeMap<String, u64>,
     failed: Vec<String>,
-    /// Since they were last asked for: requests, faults, and answers by latency, by endpoint.
+    /// Traffic counters by endpoint, since the last `take_counts`.
     counts: BTreeMap<String, Counts>,
 }
 
-/// What was counted of one endpoint.
+/// Traffic counters of one endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
     pub requests: u64,
     pub errors: u64,
-    /// Below 1 ms, below 2 ms, below 4 ms, and so on.
+    /// Latency histogram with buckets below 1 ms, 2 ms, 4 ms and so on.
     pub latency: Vec<u64>,
 }
 
@@ -72,7 +72,7 @@ impl Counts {
 }
 
 impl Table {
-    /// The endpoint whose turn it is. Over any run of requests each gets its weight's share, within one request.
+    /// Picks the next endpoint. Over any run of requests, each endpoint gets its weighted share to within one request.
     fn next(&mut self) -> Option<Endpoint> {
         let total: i64 = self.set.endpoints.iter().map(|e| i64::from(e.weight)).sum();
         for endpoint in &self.set.endpoints {
@@ -84,11 +84,11 @@ impl Table {
     }
 }
 
-/// A router on a port of its own.
+/// A router that listens on its own port.
 pub struct Router {
     pub address: SocketAddr,
     table: Arc<Mutex<Table>>,
-    /// Told whenever a request has ended.
+    /// Notified whenever a request finishes.
     ended: watch::Sender<u64>,
     _tasks: JoinSet<()>,
 }
@@ -118,8 +118,8 @@ impl Router {
         Ok(Router { address, table, ended, _tasks: tasks })
     }
 
-    /// Takes a newer set; an older one changes nothing. Returns, for the acknowledgement, when no request is under way to
-    /// an endpoint that is no longer in it, or after [`DRAIN_MAX`].
+    /// Applies an endpoint set unless it is older than the current one. Waits until removed endpoints have no requests
+    /// in flight, or for at most [`DRAIN_MAX`], and returns the generation to acknowledge.
     pub async fn take(&self, set: EndpointSet) -> u64 {
         let removed: Vec<String> = {
             let mut table = lock(&self.table);
@@ -144,17 +144,17 @@ impl Router {
         lock(&self.table).set.generation
     }
 
-    /// Takes what was counted since the last time.
+    /// Returns and resets the traffic counters.
     pub fn take_counts(&self) -> BTreeMap<String, Counts> {
         std::mem::take(&mut lock(&self.table).counts)
     }
 
-    /// Requests answered so far, by endpoint.
+    /// The number of answered requests by endpoint.
     pub fn served(&self) -> BTreeMap<String, u64> {
         lock(&self.table).served.clone()
     }
 
-    /// What went wrong so far.
+    /// Descriptions of all failed requests.
     pub fn failed(&self) -> Vec<String> {
         lock(&self.table).failed.clone()
     }
@@ -200,7 +200,7 @@ async fn pass(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request
 async fn ask(address: SocketAddr, request: Request<Incoming>) -> anyhow::Result<Response<Full<Bytes>>> {
     let (mut parts, body) = request.into_parts();
     let body = http_body_util::Limited::new(body, BODY_MAX).collect().await.map_err(|e| anyhow::anyhow!(e))?.to_bytes();
-    // One request a connection: nothing stale is ever reused.
+    // One request per connection, so that a stale connection is never reused.
     parts.headers.insert("connection", hyper::header::HeaderValue::from_static("close"));
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -230,7 +230,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks once, over a connection of its own.
+    /// Sends one request on a new connection.
     async fn get(address: SocketAddr) -> (u16, String) {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await.unwrap();
@@ -244,7 +244,7 @@ mod tests {
         Endpoint { id: id.into(), address, weight }
     }
 
-    /// Answers each connection with its name, once `go` allows.
+    /// Starts a server that responds with its name. The first response waits for `go`.
     async fn upstream(name: &'static str, mut go: Option<oneshot::Receiver<()>>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! A client of the WebSocket `/v1/stream`.
+//! A client for the `/v1/stream` WebSocket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-/// Longest wait for a stream to open.
+/// Timeout for opening a stream.
 const OPEN: Duration = Duration::from_secs(30);
-/// Thousands of clients live in one process.
+/// Read buffer size. It is small because one process runs thousands of clients.
 const BUFFER: usize = 4096;
 
-/// How servers are reached and what lets a client in. Cheap to clone.
+/// The TLS configuration and token for opening streams. Cheap to clone.
 #[derive(Clone)]
 pub struct StreamAccess {
     tls: Arc<rustls::ClientConfig>,
@@ -33,7 +33,7 @@ pub struct Stream(WebSocketStream<tokio_rustls::client::TlsStream<TcpStream>>);
 
 impl StreamAccess {
     /// # Errors
-    /// When the certificate cannot be read.
+    /// Fails if the CA certificate cannot be parsed.
     pub fn new(ca_pem: &str, token: &str) -> anyhow::Result<Self> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
@@ -46,10 +46,10 @@ impl StreamAccess {
         Ok(Self { tls: Arc::new(tls), bearer: format!("Bearer {token}") })
     }
 
-    /// A stream that has said hello.
+    /// Opens a stream and completes the hello handshake.
     ///
     /// # Errors
-    /// When the server is not reached, or refuses.
+    /// Fails if the server is unreachable or rejects the client.
     pub async fn open(&self, server: SocketAddr) -> anyhow::Result<Stream> {
         tokio::time::timeout(OPEN, self.open_now(server)).await.context("no stream in time")?
     }
@@ -75,23 +75,23 @@ impl StreamAccess {
 
 impl Stream {
     /// # Errors
-    /// When the stream has broken.
+    /// Fails if the connection is broken.
     pub async fn say(&mut self, message: &Value) -> anyhow::Result<()> {
         Ok(self.0.send(Message::text(message.to_string())).await?)
     }
 
-    /// The next message. Waits as long as it takes.
+    /// Waits for the next message, without a timeout.
     ///
     /// # Errors
-    /// When the stream has broken or ended.
+    /// Fails if the connection is broken or closed.
     pub async fn next(&mut self) -> anyhow::Result<FromServer> {
         Ok(serde_json::from_str(&self.text().await?)?)
     }
 
-    /// The same, not looked into.
+    /// Like [`next`](Self::next), but returns the unparsed text.
     ///
     /// # Errors
-    /// When the stream has broken or ended.
+    /// Fails if the connection is broken or closed.
     pub async fn text(&mut self) -> anyhow::Result<tokio_tungstenite::tungstenite::Utf8Bytes> {
         loop {
             match self.0.next().await.context("the stream has ended")?? {

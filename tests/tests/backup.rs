@@ -1,4 +1,4 @@
-//! Backups as a user meets them: the real binary, real processes, and Debian's restic beside them. Needs root and cgroups.
+//! End-to-end backup tests with the real binary, real workloads and Debian's restic. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -12,9 +12,9 @@ use optimus_common::secret::SecretValue;
 use optimus_common::{Span, Timestamp};
 use optimus_tests::harness::*;
 
-/// Moves money between accounts as fast as it can. Whatever the moment, the sum is 1,000,000, and each transfer is noted: the
-/// database alone would not tell a torn copy, this does. It rests now and then: who else wants to write asks SQLite only ten times
-/// a second, and would hardly ever find it free.
+/// A workload that transfers money between accounts at full speed. The total is always 1,000,000 and every transfer is
+/// logged, which reveals torn backups that SQLite's own checks would miss. It pauses now and then, because other
+/// writers poll SQLite only ten times a second and would rarely get the lock.
 const BANK: &str = r#"
 import os, random, sqlite3, sys, time
 if os.path.exists(os.path.join(os.environ["OPTIMUS_VOLUME_DATA"], "broken")):
@@ -39,7 +39,7 @@ while True:
     db.execute("insert into transfer (a, b) values (?, ?)", (a, b))
     db.execute("commit")
 "#;
-/// Nothing of a transfer is ever there without the rest of it.
+/// Returns `1000000 0` unless a transfer is only partly present.
 const INVARIANT: &str = "select (select sum(money) from account) || ' ' ||
     (select count(*) from account c where money != 1000 - (select count(*) from transfer where a = c.id)
                                                         + (select count(*) from transfer where b = c.id))";
@@ -79,7 +79,7 @@ impl Bank {
         self.agent().join("volumes/shop/prod/data/bank.db")
     }
 
-    /// Id of a new backup.
+    /// Runs a backup and returns its id.
     fn back_up(&self) -> String {
         self.sandbox.run(&["backup", "run", "db"]).expect(0);
         self.points()[0]["id"].as_str().unwrap().to_owned()
@@ -107,7 +107,7 @@ impl Bank {
 
 fn ask(database: &std::path::Path, query: &str) -> String {
     let mut sqlite = Command::new("sqlite3");
-    // The bank may have it locked.
+    // The workload may hold the database lock.
     let output =
         sqlite.args(["-cmd", ".timeout 60000"]).arg(database).arg(query).output().expect("sqlite3 is installed (scripts/setup test)");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -124,7 +124,7 @@ fn a_database_under_load_is_backed_up_whole_and_comes_back_with_the_recovery_key
     let snapshots: Vec<String> = (0..copies).map(|_| bank.back_up()).collect();
     let points = bank.points();
     assert!(points.iter().all(|point| point["frozen"].is_string()), "the process stood still: {points:?}");
-    // The control plane is gone; what is left is the repository, the key and restic.
+    // Restore without the control plane, using only the repository, the key and restic.
     let mut transfers = 0;
     for snapshot in &snapshots {
         let out = bank.sandbox.path(&format!("out-{snapshot}"));
@@ -137,7 +137,7 @@ fn a_database_under_load_is_backed_up_whole_and_comes_back_with_the_recovery_key
         transfers = more;
     }
     assert!(bank.restic(&key, &["check", "--read-data"]).contains("no errors were found"));
-    // The key tests true however it is typed, and another does not.
+    // The key verifies regardless of case and separators, and a wrong key does not.
     for (typed, code) in [(key.replace('-', " ").to_uppercase(), 0), ("abcd-efgh".to_owned(), 1)] {
         let file = bank.sandbox.path("typed");
         fs::write(&file, typed).unwrap();
@@ -155,7 +155,7 @@ fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
     let good = bank.back_up();
     let pid = pid_of(&sandbox.ready_copies("db", 1)[0]);
     wait_for("more transfers", || (ask(&bank.database(), "select count(*) > 100 from transfer") == "1").then_some(()));
-    // The mistake: the process fails from now on.
+    // Simulate a user error. The workload fails from now on.
     ask(&bank.database(), "drop table transfer");
     let refused = sandbox.run(&["backup", "restore", "db"]);
     assert!(refused.code != 0 && refused.all().contains("--yes"), "{}", refused.all());
@@ -165,12 +165,12 @@ fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
     assert!(said.contains("what was there before is in"), "{said}");
     let copies = sandbox.ready_copies("db", 1);
     assert_ne!(pid_of(&copies[0]), pid);
-    // Were the table a new and empty one, the accounts would not fit it.
+    // If the table had been recreated empty, the balances would not match it.
     assert_eq!(ask(&bank.database(), INVARIANT), "1000000 0");
     let kept: Vec<_> = fs::read_dir(bank.agent().join("volumes/shop/prod")).unwrap().flatten().map(|e| e.file_name()).collect();
     assert!(kept.iter().any(|name| name.to_string_lossy().starts_with(".before-db.")), "{kept:?}");
 
-    // Beside it: a new volume, and only what was asked for.
+    // `--beside` restores only the requested path, into a new volume.
     let said = sandbox.run(&["backup", "restore", "db", "--beside", "--path", "/data/bank.db"]).expect(0).all();
     let beside = bank.agent().join("volumes/shop/prod");
     let beside = fs::read_dir(beside).unwrap().flatten().find(|e| e.file_name().to_string_lossy().starts_with("data-restored-"));
@@ -179,7 +179,7 @@ fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
     let files = sandbox.run(&["backup", "show", "db", &good[..8], "/data"]).expect(0).stdout;
     assert!(files.contains("bank.db"), "{files}");
 
-    // Here, and in another environment, where it is a volume for whoever wants it.
+    // Download a file, then restore into another environment as a new volume that any workload can use.
     let here = sandbox.path("old.db");
     sandbox.run(&["backup", "get", "db", &good[..8], "/data/bank.db", here.to_str().unwrap()]).expect(0);
     assert!(fs::metadata(&here).unwrap().len() > 0);
@@ -196,10 +196,10 @@ fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
 
 #[test]
 fn a_workload_that_does_not_run_on_what_was_restored_gets_back_what_it_had() {
-    // Without a health check it counts as ready when it was up for so long, and that is not long on a busy machine.
+    // Without a health check, a replica is ready after `min_ready`, so leave a margin for a busy machine.
     let bank = Bank::new("update = { min_ready = \"5s\" }\nrestart = { delay = \"500ms\" }");
     let (broken, volumes) = (bank.database().with_file_name("broken"), bank.agent().join("volumes/shop/prod"));
-    fs::write(&broken, "").unwrap(); // of interest only where it starts
+    fs::write(&broken, "").unwrap(); // checked only at startup
     let bad = bank.back_up();
     fs::remove_file(&broken).unwrap();
     let transfers = || ask(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
@@ -224,7 +224,7 @@ fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
     fs::write(agent.join("node.toml"), format!("[backup.directories]\nshop = [{path:?}]\n")).unwrap();
     sandbox.dev(&[]);
     let node = wait_for("the node", || sandbox.run(&["nodes", "--json"]).json()["items"][0]["name"].as_str().map(str::to_owned));
-    // By hand, under a name of its own.
+    // A manual backup under a name that belongs to no workload.
     let save = |directory: &str| sandbox.run(&["backup", "run", "shop/prod/old-site", "--directory", directory, "--on", &node]);
     wait_for("the cluster takes backups", || (save(&path).code == 0).then_some(()));
     let refused = save("/etc");
@@ -232,7 +232,7 @@ fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
     fs::write(&page, "second").unwrap();
     sandbox.run(&["backup", "restore", "shop/prod/old-site", "--yes"]).expect(0);
     assert_eq!(fs::read_to_string(&page).unwrap(), "first");
-    // By the policy of a workload, and into a volume.
+    // A backup through a workload's policy, restored into a volume.
     let file = format!("name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 6000\"\nbackup = {{ directories = [{path:?}] }}\n");
     let dir = sandbox.project("web", &[("optimus.toml", &file)]).display().to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
@@ -244,7 +244,7 @@ fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
     assert_eq!(restored.len(), 1, "{restored:?}");
     let name = restored[0].file_name().unwrap().to_string_lossy().into_owned();
     assert!(sandbox.run(&["volume", "ls"]).expect(0).stdout.contains(&format!("shop/prod/{name}")), "{name}");
-    // Nobody wants any more what was saved by hand.
+    // Delete the manual backups.
     let listed = || sandbox.run(&["backup", "ls"]).expect(0).stdout.contains("shop/prod/old-site");
     assert!(listed());
     sandbox.run(&["backup", "rm", "shop/prod/old-site", "--all", "--yes"]).expect(0);
@@ -261,11 +261,11 @@ fn a_database_under_load_comes_back_as_it_was_after_its_backup() {
     let backed_up = transfers();
     let least = wait_for("more transfers", || Some(transfers()).filter(|now| *now > backed_up + 100));
     let since = Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64).to_string();
-    // They are kept every 7 s, and a backup may have to be made first.
+    // Changes are shipped every 7 s, and a new backup may be needed first.
     let last = wait_long_for(Duration::from_secs(240), "its changes to be kept", || {
         let would = bank.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
         if would["reached"]["missing"].is_string() {
-            bank.back_up(); // nobody came to read them in time, on this machine
+            bank.back_up(); // on a slow machine, WAL changes were missed
         }
         would["reached"]["last"].as_str().filter(|last| *last >= since.as_str()).map(str::to_owned)
     });
@@ -281,7 +281,7 @@ fn a_database_under_load_comes_back_as_it_was_after_its_backup() {
 fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_goes_on() {
     let mut bank = Bank::new("backup = \"* * * * *\"");
     wait_long_for(Duration::from_secs(240), "a backup that nobody asked for", || (!bank.points().is_empty()).then_some(()));
-    // The agent, its worker, and whatever it froze: killed while it stands still, or as near to it as can be seen.
+    // Kill the agent while the workload is frozen, or as close to that moment as polling allows.
     let pid = pid_of(&bank.sandbox.ready_copies("db", 1)[0]);
     let frozen = || {
         let group = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
@@ -292,7 +292,7 @@ fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_
         };
         state.is_ok_and(|state| state.contains("FROZEN") || state.contains("frozen 1"))
     };
-    // It stands still for as long as this takes to be read, as somebody else changes it all the time.
+    // This file keeps changing, so the workload stays frozen for as long as it takes to read it.
     let large = fs::File::create(bank.database().with_file_name("large")).unwrap();
     large.set_len(1 << 29).unwrap();
     let (over, ended) = std::sync::mpsc::channel::<()>();
@@ -305,7 +305,7 @@ fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_
     let mut asking = run.spawn().unwrap();
     wait_for("the workload to stand still", || {
         if asking.try_wait().unwrap().is_some() {
-            asking = run.spawn().unwrap(); // it may have stood still unseen: once more
+            asking = run.spawn().unwrap(); // the freeze may have been missed, so try again
         }
         frozen().then_some(())
     });
@@ -323,7 +323,7 @@ fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_
 fn a_backup_that_is_called_off_leaves_nothing_and_the_next_one_is_made() {
     let bank = Bank::new("");
     let large = bank.database().with_file_name("large");
-    fs::File::create(&large).unwrap().set_len(64 << 30).unwrap(); // of nothing, but it takes minutes to read
+    fs::File::create(&large).unwrap().set_len(64 << 30).unwrap(); // sparse, but takes minutes to read
     bank.sandbox.run(&["backup", "run", "db", "--no-wait"]).expect(0);
     let phase = || bank.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0]["last_run"]["phase"].clone();
     wait_for("its agent to work on it", || (phase() == "working").then_some(()));
@@ -353,7 +353,7 @@ fn commands_run_in_a_copy_around_a_backup_and_without_the_first_there_is_none() 
     assert_eq!(bank.points().len(), 1);
 }
 
-/// Does a job in a worker of its own, which is killed after `life`. What it said last, if it came to that.
+/// Runs a job in a new worker process, killing it after `life` if set. Returns the worker's last event, if any.
 fn work(sandbox: &Sandbox, job: &Job, life: Option<Duration>) -> Option<Line> {
     let mut worker = sandbox.command(&[WORKER]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut input = worker.stdin.take().unwrap();
@@ -362,12 +362,12 @@ fn work(sandbox: &Sandbox, job: &Job, life: Option<Duration>) -> Option<Line> {
         std::thread::sleep(life);
         worker.kill().unwrap();
     }
-    let said = worker.wait_with_output().unwrap(); // its input stays open until here
+    let said = worker.wait_with_output().unwrap(); // stdin stays open until the worker has exited
     drop(input);
     String::from_utf8_lossy(&said.stdout).lines().last().and_then(|line| serde_json::from_str(line).ok())
 }
 
-/// Does a job in a worker of its own. What it said last, and the most memory it took, in bytes.
+/// Runs a job in a new worker process. Returns its last event and its peak memory use in bytes.
 fn weigh(sandbox: &Sandbox, job: &Job) -> (Option<Line>, u64) {
     let mut worker = sandbox.command(&[WORKER]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut input, mut output) = (worker.stdin.take().unwrap(), worker.stdout.take().unwrap());
@@ -388,7 +388,7 @@ fn weigh(sandbox: &Sandbox, job: &Job) -> (Option<Line>, u64) {
     (said.lines().last().and_then(|line| serde_json::from_str(line).ok()), most * 1024)
 }
 
-/// Defect 5 of ADR 0055: the engine alone takes as much memory as it restores.
+/// Covers defect 5 of ADR 0055: on its own, the engine uses as much memory as the data it restores.
 #[test]
 fn backups_and_restores_take_memory_for_parts_of_files_and_not_for_all_of_them() {
     const MIB: u64 = 1 << 20;
@@ -411,7 +411,7 @@ fn backups_and_restores_take_memory_for_parts_of_files_and_not_for_all_of_them()
     assert!(most < 200 * MIB, "the restore took {most} bytes for 300 MiB");
 }
 
-/// Defect 8 of ADR 0055, and more.
+/// Covers defect 8 of ADR 0055, among other cases.
 #[test]
 fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
     let sandbox = Sandbox::new();
@@ -469,14 +469,14 @@ fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
     let rounds: u64 = std::env::var("OPTIMUS_BACKUP_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(12);
     for round in 1..=rounds {
         change(round);
-        // The moments are spread over the whole of it, and a little beyond.
+        // Spread the kill times over the whole duration of a run, and slightly beyond.
         let life = usual.mul_f64((round * 7 % 10) as f64 / 8.0);
         match round % 5 {
             4 => {
                 let (snapshot, target) = (ids().pop().unwrap(), sandbox.path(&format!("restored-{round}")));
                 let order = Restore { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
                 work(&sandbox, &job(Task::Restore(order)), Some(life));
-                // What has its name is whole.
+                // Every file that exists under its final name is complete.
                 for entry in fs::read_dir(target.join("data")).into_iter().flatten().flatten() {
                     assert_eq!(entry.metadata().unwrap().len(), 400_000, "{entry:?}");
                 }

@@ -1,5 +1,5 @@
-//! Backups on another node and in a bucket: the real binary, two agents, an S3 server, and Debian's restic beside them. Needs
-//! root and cgroups.
+//! Tests of remote backup destinations: another node and an S3 bucket. They use the real binary, two agents, an S3
+//! server and Debian's restic, and need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../../agent/backup/tests/elsewhere/bucket.rs"]
@@ -17,7 +17,7 @@ use optimus_tests::dice::{Dice, number_from_env, seed_from_env};
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-/// What the bucket's module shares with the tests of the engine.
+/// The helpers that the `bucket` module expects from the backup engine's tests.
 mod support {
     use optimus_common::secret::SecretValue;
 
@@ -28,7 +28,7 @@ mod support {
     }
 }
 
-/// A workload with a volume on `host-a`; `host-b` has none.
+/// A two-node cluster with a workload and its volume on `host-a`. `host-b` has no volume.
 struct Two {
     sandbox: Sandbox,
     agents: [usize; 2],
@@ -82,7 +82,7 @@ impl Two {
         self.sandbox.path(&format!("{host}/volumes/shop/prod/data"))
     }
 
-    /// Where `host-b` keeps it for `host-a`.
+    /// The repository in which `host-b` stores the backups of `host-a`.
     fn kept(&self) -> PathBuf {
         self.sandbox.path("host-b/kept-backups/shop/prod")
     }
@@ -92,7 +92,7 @@ impl Two {
         format!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr))
     }
 
-    /// It must succeed, and for that get a lock.
+    /// Runs restic and asserts that it succeeds, which requires it to get a lock.
     fn restic_in(&self, repository: &Path, args: &[&str]) -> Output {
         let mut restic = Command::new("restic");
         restic.env("RESTIC_PASSWORD", &self.recovery_key).arg("-r").arg(repository).arg("--no-cache").args(args);
@@ -105,18 +105,18 @@ impl Two {
         self.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone()
     }
 
-    /// What can be restored of a workload, the newest first, each followed by its copies.
+    /// A workload's recovery points, newest first, each followed by its copies.
     fn points(&self, name: &str) -> Vec<Value> {
         self.sandbox.run(&["backup", "ls", name, "--json"]).expect(0).json()["items"].as_array().unwrap().clone()
     }
 
-    /// What became of a run. None: it has not begun, or no server tells.
+    /// Returns a backup run, or `None` if it has not started or no server responds.
     fn begun(&self, name: &str, number: u64) -> Option<Value> {
         let said = self.sandbox.run(&["api", &format!("/v1/projects/shop/envs/prod/workloads/{name}/backup-runs/{number}")]);
         (said.code == 0).then(|| said.json()).filter(|run| run["phase"] != "waiting")
     }
 
-    /// Kills an agent, perhaps with all that works on backups for it, and starts it again.
+    /// Kills an agent, optionally with its backup workers, and restarts it.
     fn kill_agent(&mut self, host: &str, with_workers: bool) {
         let n = usize::from(host == "host-b");
         let agent = self.sandbox.process(self.agents[n]);
@@ -156,19 +156,19 @@ fn another_node_has_the_backups_and_gives_them_back() {
     two.sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
     assert!(fs::read(&file).unwrap() == noise(20_000_000));
 
-    // Its keeper is killed under it, and comes back.
+    // Kill and restart the destination's agent in the middle of a backup.
     fs::write(two.volume("host-a").join("more"), noise(40_000_000).split_off(1)).unwrap();
     let mut run = two.sandbox.command(&["backup", "run", "db"]).spawn().unwrap();
     wait_for("the backup to be under way", || fs::read_dir(two.kept().join("locks")).ok()?.next().map(drop));
     let keeper = two.agents[1];
     two.sandbox.process(keeper).kill();
-    std::thread::sleep(Duration::from_millis(500)); // not a wait: it stays away for so long
+    std::thread::sleep(Duration::from_millis(500)); // the length of the outage, not a wait for a condition
     let ports = ports(&two.sandbox, "host-b");
     two.sandbox.another_agent("host-b", 2, &ports);
     assert!(run.wait().unwrap().success(), "{}", two.sandbox.run(&["backup"]).all());
     assert!(two.restic(&["check", "--read-data"]).contains("no errors were found"));
 
-    // A new password: the recovery key opens it as before.
+    // After a password rotation, the recovery key still opens the repository.
     two.sandbox.run(&["backup", "keys", "rotate", "shop/prod"]).expect(0);
     two.sandbox.run(&["backup", "run", "db"]).expect(0);
     two.sandbox.run(&["backup", "check", "db"]).expect(0);
@@ -187,7 +187,7 @@ fn two_nodes_make_backups_in_one_directory_at_the_same_time() {
     two.deploy_as("other", "other", &policy).expect(0);
     two.sandbox.ready_copies("other", 1);
     let files = [("db", two.volume("host-a")), ("other", two.sandbox.path("host-b/volumes/shop/prod/other"))];
-    // First both make the repository, then both remove what they had before.
+    // In round 1 both nodes create the repository. In round 2 both remove their older backup.
     for round in 1..=2 {
         let backups = files.each_ref().map(|(name, volume)| {
             fs::write(volume.join("file"), noise(8_000_000).split_off(round + name.len())).unwrap();
@@ -226,9 +226,9 @@ fn a_backup_goes_on_without_a_server_and_is_made_once() {
     assert_eq!(count("snapshots"), 2, "none was made twice");
 }
 
-/// Kills without further word: during each kind of run an agent, and the server.
+/// Default number of kills: one agent and the server during each kind of run.
 const KILLS: u64 = 8;
-/// A run takes about so long.
+/// Approximate duration of a run.
 const RUN_MS: u64 = 800;
 
 #[test]
@@ -238,7 +238,7 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
     let policy = "{ keep = { last = 2 }, copies_to = [\"node:host-b\"] }";
     let (mut two, mut dice, mut server, mut cut_short) = (Two::new(policy), Dice(seed), 0, 0);
     let repositories = [two.sandbox.path("host-a/backups/shop/prod"), two.kept()];
-    let mut saved = BTreeMap::<String, Vec<u8>>::new(); // what each backup has to hold
+    let mut saved = BTreeMap::<String, Vec<u8>>::new(); // the expected content of each backup
     for kill in 0..kills {
         let (name, step) = (format!("db-{}", kill / 4), (kill % 4) as usize);
         if step == 0 {
@@ -249,8 +249,8 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
             two.deploy_as(&name, &name, policy).expect(0);
             two.sandbox.ready_copies(&name, 1);
         }
-        // Each backup is copied, and after the third the first is removed, here and there: runs with numbers of their own. In one of them
-        // somebody is killed.
+        // Each backup is copied, and after the third, the first is removed from both repositories. Each of these is a
+        // separately numbered run, and the kill hits one of them.
         let (first, last, struck) = [(1, 2, 1), (3, 4, 4), (5, 8, 7 + dice.below(2)), (9, 9, 9)][step];
         let file = two.sandbox.path(&format!("host-a/volumes/shop/prod/{name}/file"));
         let content = if step < 3 {
@@ -267,7 +267,7 @@ fn agents_and_servers_are_killed_at_any_moment_and_every_run_comes_to_a_good_end
             saved[oldest].clone()
         };
         let begun = wait_for("the run to begin", || two.begun(&name, struck));
-        std::thread::sleep(Duration::from_millis(dice.below(RUN_MS))); // not a wait: the moment of the kill
+        std::thread::sleep(Duration::from_millis(dice.below(RUN_MS))); // picks the moment of the kill; not a wait for a condition
         if (kill + kill / 4).is_multiple_of(2) {
             two.kill_agent(begun["node_name"].as_str().unwrap(), dice.below(2) == 0);
         } else {
@@ -314,7 +314,7 @@ fn when_a_host_is_lost_its_data_comes_back_from_a_copy() {
     let events = two.sandbox.run(&["events"]).all() + &two.sandbox.run(&["backup", "--json"]).all();
     assert!(!events.contains(KEY), "{events}");
 
-    // The host and its disk are gone. The volume is made anew on the other one.
+    // Lose the host and its disk, then recreate the volume on the other host.
     let lost = two.agents[0];
     two.sandbox.process(lost).kill();
     fs::remove_dir_all(two.sandbox.path("host-a/backups")).unwrap();

@@ -1,6 +1,8 @@
-//! Every file of `tests/bad-specs` is wrong in its own way; the whole message a user sees stands beside it.
+//! Checks the error messages for invalid project files. Each file in `tests/bad-specs` has a different mistake, and the
+//! full expected message is stored beside it.
 //!
-//! A first line `# env: NAME` chooses the environment. `UPDATE_EXPECT=1` rewrites the messages: read them.
+//! A first line `# env: NAME` selects the environment. `UPDATE_EXPECT=1` rewrites the expected messages; review the
+//! result.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use optimus_common::Name;
 use optimus_common::spec::{self, Context};
 use optimus_tests::harness::repo_root;
 
-/// Fewer than this means that files went missing.
+/// A lower bound on the number of files, to detect missing ones.
 const FILES_MIN: usize = 200;
 
 fn message(text: &str) -> String {

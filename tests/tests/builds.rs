@@ -1,4 +1,5 @@
-//! Sources that are built on a node: by the binary as a user meets it, with the package managers that are installed here.
+//! End-to-end tests of source builds on a node, using the real binary and the package managers installed on this
+//! machine.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -14,7 +15,8 @@ use optimus_host::bundle::digest_of;
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
-/// Settings of this machine by which package managers find their registries: a company's node has such, too.
+/// Prefixes of the environment variables that point package managers at their registries. Corporate nodes have such
+/// settings too.
 const SETTINGS: [&str; 14] = [
     "PIP_",
     "UV_",
@@ -33,7 +35,8 @@ const SETTINGS: [&str; 14] = [
 ];
 const HOME: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf", ".config/uv/uv.toml", ".m2/settings.xml"];
 
-/// Has Maven take its plugins from Debian's packages, which lie like a repository. One that it adds to each is of another version.
+/// Configures Maven to take its plugins from Debian's packages, which are laid out as a repository. Maven adds
+/// plexus-utils 1.1 to every plugin, so Debian's version is installed under that number.
 fn plugins_of_debian(maven: &Path) {
     const REPOSITORY: &str = "/usr/share/maven-repo";
     let mirror = format!("<mirror><id>debian</id><mirrorOf>*</mirrorOf><url>file://{REPOSITORY}</url></mirror>");
@@ -48,7 +51,7 @@ fn plugins_of_debian(maven: &Path) {
         .unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", jar.display()));
 }
 
-/// A cluster of one whose builds are given what this machine's package managers need.
+/// Starts a single-node cluster whose builds get this machine's package manager settings.
 fn cluster() -> Sandbox {
     let mut sandbox = Sandbox::new();
     let home = sandbox.path("build-home");
@@ -82,7 +85,7 @@ fn builds(sandbox: &Sandbox) -> Vec<Value> {
     sandbox.run(&["builds", "--json"]).expect(0).json()["items"].as_array().unwrap().clone()
 }
 
-/// Deploys a directory that holds no file of ours, and gives what it answers.
+/// Deploys a directory without an `optimus.toml` and returns the service's HTTP response body.
 fn deployed(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> String {
     let dir = sandbox.path(name);
     fs::create_dir_all(&dir).unwrap();
@@ -119,7 +122,7 @@ fn python_is_built_once_and_keeps_its_dependencies() {
     assert!(log.contains("# pip install -r requirements.txt: as before, nothing to do"), "{log}");
 }
 
-/// Has a package manager write its lock file, as a person would before committing.
+/// Runs a package manager to write its lock file, as a developer would before committing.
 fn lock(dir: &Path, command: &[&str]) {
     let done = Command::new(command[0]).args(&command[1..]).current_dir(dir).output();
     let done = done.unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", command[0]));
@@ -236,7 +239,7 @@ app.Run();
 fn dotnet_publishes_the_web_project_of_a_solution() {
     let said = Command::new("dotnet").arg("--version").output();
     let said = said.unwrap_or_else(|error| panic!("dotnet: {error}; scripts/setup test installs it"));
-    // For its own version an SDK needs no package.
+    // An SDK needs no extra packages to target its own version.
     let version = String::from_utf8_lossy(&said.stdout);
     let framework = format!("<TargetFramework>net{}.0</TargetFramework>", version.split('.').next().unwrap());
     let project = format!(
@@ -246,7 +249,7 @@ fn dotnet_publishes_the_web_project_of_a_solution() {
         ("Shop.sln", SOLUTION),
         ("src/Web/Web.csproj", project.as_str()),
         ("src/Web/Program.cs", SHARP),
-        // Published beside the program, and found from there alone.
+        // This file is published beside the program, and is found only from that directory.
         ("src/Web/appsettings.json", "{ \"Said\": \"built\" }"),
     ];
     assert_eq!(deployed(&cluster(), "sharp", &files), "built");
@@ -260,7 +263,7 @@ fn sites_and_procfiles_need_no_build() {
     assert!(builds(&sandbox).is_empty());
 }
 
-/// A project with steps of its own, whose build fails. Gives what the deploy said.
+/// Deploys a project with custom build steps that must fail, and returns the CLI output.
 fn refused(sandbox: &Sandbox, name: &str, build: &str) -> String {
     let text = format!("name = \"{name}\"\nrun = \"true\"\nbuild = {build}\n");
     let dir = sandbox.project(name, &[("optimus.toml", &text), ("file", "x")]);
@@ -272,7 +275,7 @@ fn refused(sandbox: &Sandbox, name: &str, build: &str) -> String {
 #[test]
 fn steps_find_optimus_also_where_they_cannot_look() {
     let mut sandbox = Sandbox::new();
-    // In the host's /tmp, which they do not see, and closed to their user.
+    // Put the binaries in the host's /tmp, which builds cannot see, in a directory closed to the build user.
     let hidden = sandbox.project("bin", &[]);
     fs::set_permissions(&hidden, fs::Permissions::from_mode(0o700)).unwrap();
     let programs = ["optimus", "optimus-runner"].map(|name| sandbox.bin.join(name));
@@ -301,7 +304,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
     assert!(said.contains("was not done within `build.timeout`, 2s"), "{said}");
 
     let said = refused(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
-    // Held by the number of processes it may have, or by its time.
+    // Either the process limit or the timeout stops the fork bomb.
     let ended = said.contains("exited with status") || said.contains("was not done within `build.timeout`");
     assert!(said.contains("step 1 of 1 (f()") && ended, "{said}");
 
@@ -318,7 +321,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
     let said = refused(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
     assert!(said.contains("out of memory"), "{said}");
 
-    // What no node has is told while somebody may still install it, with what there is instead.
+    // A tool that no node has is reported, with the available version, while the build waits for it to be installed.
     let text = "name = \"newer\"\nrun = \"true\"\nbuild = { steps = [\"true\"], tools = [\"python >= 99\"] }\n";
     let dir = sandbox.project("newer", &[("optimus.toml", text)]);
     sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
@@ -327,7 +330,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
         build["reason"]["message"].as_str()?.contains("wants toolchain.python version >= 99; it is 3.").then_some(())
     });
 
-    // No process, group or directory of any of them is left.
+    // No process, cgroup or directory of any build remains.
     let dir = sandbox.path("dev").join("agent/builds");
     for build in builds(&sandbox) {
         let id = build["id"].as_str().unwrap();
@@ -340,7 +343,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
     }
 }
 
-/// Packs what `optimus` would not: a way out by name, one by a link, and much out of little.
+/// Creates malicious archives that `optimus` never would: a path traversal, a symlink escape and a decompression bomb.
 const ENEMY: &str = r#"
 import io, subprocess, sys, tarfile
 def entry(name, size=1, link=None):
@@ -372,7 +375,7 @@ fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
     let file = file + "[service.built]\nrun = \"exec sleep 600\"\nbuild = \"true\"\n";
     let dir = sandbox.project("target", &[("optimus.toml", &file), ("file", "x")]);
     let plan = sandbox.run(&["plan", dir.to_str().unwrap(), "--json"]).expect(0).json();
-    // The very same deploy, but for what it runs from.
+    // Deploy the same spec with the artifacts replaced.
     let mut spec = plan["spec"].clone();
     for (kind, _) in kinds {
         let packed = Command::new("python3").args(["-c", ENEMY, kind]).output().unwrap();
@@ -400,7 +403,7 @@ fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
     assert_eq!(String::from_utf8_lossy(&found.stdout), "");
 }
 
-/// The build that is under way, and the name of its node.
+/// Waits for a running build and returns its id and node name.
 fn working(sandbox: &Sandbox) -> (String, String) {
     wait_for("a build that has begun", || {
         let build = builds(sandbox).into_iter().find(|build| build["phase"] == "working" && build["step"] == 1)?;
@@ -418,7 +421,7 @@ fn a_build_goes_on_elsewhere_when_its_node_dies_and_ends_when_called_off() {
         .enumerate()
         .map(|(n, (name, from)): (usize, (&str, u16))| (name, sandbox.another_agent(name, n + 1, &format!("{from}-{}", from + 49))))
         .collect();
-    // Its first step ends when this says so. Builds see what all users see of their host, but for its /tmp.
+    // The first step blocks until this file exists. Builds see the host's world-readable files, except for /tmp.
     let gate = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o711)).tempdir_in("/run").unwrap();
     let open = gate.path().join("open");
     let build = format!("[\"echo begun; until [ -e {} ]; do sleep 0.1; done\", \"echo done > made\"]", open.display());

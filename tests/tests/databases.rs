@@ -1,5 +1,5 @@
-//! Databases, restored as they were at a moment between two backups: the real binary, Debian's PostgreSQL, and the example
-//! that people are shown. Needs root and cgroups.
+//! Point-in-time recovery tests with the real binary, Debian's PostgreSQL and the `examples/postgres` project. They
+//! need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../../agent/backup/tests/elsewhere/bucket.rs"]
@@ -15,7 +15,7 @@ use bucket::{BUCKET, KEY, KEY_ID};
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-/// What the bucket's module and that of Docker share with the tests they are of.
+/// The helpers that the `bucket` and `engine` modules expect from their own test crates.
 mod support {
     use optimus_common::secret::SecretValue;
 
@@ -39,10 +39,10 @@ impl Postgres {
         Postgres::with("")
     }
 
-    /// The example, with more lines in its policy.
+    /// Deploys the example with extra lines appended to its backup policy.
     fn with(policy: &str) -> Self {
         let mut sandbox = Sandbox::new();
-        // The server runs as its own user, who has to get to its volume.
+        // PostgreSQL runs as its own user, which must be able to reach the volume.
         fs::create_dir(sandbox.path("dev")).unwrap();
         for dir in [sandbox.dir.path().to_owned(), sandbox.path("dev")] {
             fs::set_permissions(dir, fs::Permissions::from_mode(0o711)).unwrap();
@@ -90,7 +90,7 @@ impl Postgres {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    /// A moment with everything before it, and nothing of what comes after.
+    /// Returns a timestamp strictly after all earlier changes and strictly before all later ones.
     fn moment(&self) -> String {
         let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
         let before = self.ask(now);
@@ -110,7 +110,7 @@ impl Postgres {
     }
 }
 
-/// The only database in the log that is kept beside a repository.
+/// Returns the directory of the only database in a repository's WAL archive.
 fn database_in(repository: &std::path::Path) -> std::path::PathBuf {
     let systems = fs::read_dir(repository.join("wal/db")).into_iter().flatten().map(|entry| entry.unwrap().path());
     let systems: Vec<_> = systems.filter(|path| path.is_dir()).collect();
@@ -152,18 +152,18 @@ fn a_database_comes_back_as_it_was_between_a_row_and_the_loss_of_its_table() {
     assert_eq!(db.ask("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
     assert_eq!(db.ask("select pg_is_in_recovery()"), "f");
 
-    // It has a history of its own from there, which can be gone back in as well: with the backup from before.
+    // The restored database is on a new timeline, which can also be recovered from the original backup.
     db.ask("insert into orders values ('a second life')");
     let second = db.moment();
     db.ask("delete from orders");
     db.restore(&["--at", &second, "--yes"]);
     assert_eq!(db.ask("select count(*) from orders"), "3");
-    // The first history is still there, too.
+    // The first timeline is still available too.
     db.restore(&["--at", &good, "--yes"]);
     assert_eq!(db.ask("select count(*) from orders"), "2");
     assert_eq!(db.ask("select failed_count from pg_stat_archiver"), "0", "each history has names of its own");
 
-    // Without us: the recovery key, restic, age and zstd.
+    // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
     let (repository, wal) = (db.sandbox.path("dev/agent/backups/shop/prod"), db.wal());
     let (repository, wal, out) = (repository.display(), wal.display(), db.sandbox.path("plain"));
     fs::create_dir(&out).unwrap();
@@ -189,14 +189,14 @@ fn what_a_database_has_not_handed_over_yet_is_restored_all_the_same() {
     db.ask("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     let before = db.moment();
-    db.ask("insert into orders values ('just now')"); // its file is far from full
+    db.ask("insert into orders values ('just now')"); // the WAL segment is far from full
     let first = db.moment();
     let said = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
     let last = said.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
     assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {said}");
     db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(db.ask("select what from orders"), "just now");
-    // It can go back to the first history, too, of which only a part was handed over.
+    // Recovery also works on the first timeline, whose WAL was only partly archived.
     db.ask("insert into orders values ('a second life')");
     db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(db.ask("select count(*) from orders"), "2");
@@ -209,7 +209,7 @@ fn a_backup_is_proved_by_a_server_that_starts_on_it() {
     let db = Postgres::new();
     db.ask("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    // The policy asks for a trial as soon as there is something to try.
+    // The policy triggers a restore drill as soon as there is a backup.
     let proved = wait_for("the first trial", || {
         let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
         assert_ne!(shown["last_run"]["phase"], "failed", "{shown}");
@@ -219,7 +219,7 @@ fn a_backup_is_proved_by_a_server_that_starts_on_it() {
     assert_eq!(proved["proved"]["id"], proved["newest"]["id"]);
     let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
     assert!(said.contains("its check is content"), "{said}");
-    // Nothing of it is left, and the database never noticed.
+    // The drill leaves nothing behind and does not affect the live database.
     let left = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
     assert_eq!(left("dev/agent/volumes/shop"), ["prod"]);
     assert_eq!(left("dev/agent/allocs").len(), 1);
@@ -239,14 +239,14 @@ fn changes_since_the_last_backup_are_where_the_copies_are() {
         backups["copies"].as_array()?.iter().all(|copy| copy["missing"] == 0).then_some(())
     });
     let after = db.moment();
-    db.ask("insert into orders values ('after the backup')"); // its file is far from full, and not handed over
+    db.ask("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
     let file = db.ask("select pg_walfile_name(pg_current_wal_lsn())");
     wait_for("a part of the file in the last place", || {
         let repository = disk.join("shop/prod");
         let there = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
         there.flatten().any(|there| there.file_name().to_string_lossy().starts_with(&file)).then_some(())
     });
-    // From the bucket alone: the backup, what opens the log, and the log.
+    // Restore the backup, the WAL key and the WAL from the bucket alone.
     wait_for("the change in the bucket", || {
         let said = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
         let last = said.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
@@ -254,7 +254,7 @@ fn changes_since_the_last_backup_are_where_the_copies_are() {
     });
 }
 
-/// Writes an image with Debian's PostgreSQL and what it needs, from what is installed here.
+/// A script that builds a PostgreSQL image from the locally installed Debian packages.
 const IMAGE: &str = r#"
 root=$1; mkdir -p $root/usr/bin $root/usr/lib $root/usr/lib64 $root/usr/share/postgresql $root/tmp $root/etc
 for dir in bin lib lib64; do ln -s usr/$dir $root/$dir; done
@@ -343,7 +343,7 @@ dump = "cat STATE; test ! -e STATE.broken"
 load = "cat > STATE"
 "#;
 
-/// Defect 6 of ADR 0055.
+/// Covers defect 6 of ADR 0055.
 #[test]
 fn a_dump_is_a_backup_if_its_command_ends_well_and_is_taken_back_by_another() {
     let mut sandbox = Sandbox::new();

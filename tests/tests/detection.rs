@@ -1,18 +1,19 @@
-//! Every file of `detection/` is a source directory and what is made of it: the plan, or what a person is told.
+//! Snapshot tests of project detection. Each file in `detection/` describes a source directory and the expected result:
+//! a plan or an error message.
 //!
 //! ```text
-//! show: everything       also the words of `optimus init --explain` and the optimus.toml that is written
-//! language: node         as `--language node`
+//! show: everything       also show the output of `optimus init --explain` and the generated optimus.toml
+//! language: node         same as `--language node`
 //! containers: no         no node runs containers
-//! write: crlf            files have the line ends of Windows (or `utf-16`, as PowerShell writes them)
-//! many: 10000            that many files more
-//! app/main.py            a file; what is indented below is its text
+//! write: crlf            files have Windows line endings (or `utf-16`, as PowerShell writes them)
+//! many: 10000            add this many extra files
+//! app/main.py            a file; the indented lines below are its content
 //!     print(1)
 //! ----
-//! what is made of it
+//! the expected result
 //! ```
 //!
-//! `UPDATE_EXPECT=1` rewrites what stands below the line: read it, it is what a user sees.
+//! `UPDATE_EXPECT=1` rewrites the part below `----`. Review the result, because users see this text.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -26,10 +27,10 @@ use optimus_common::Name;
 use optimus_common::spec::{self, Context};
 use optimus_tests::harness::repo_root;
 
-/// Fewer than this means that files went missing.
+/// A lower bound on the number of cases, to detect missing files.
 const CASES_MIN: usize = 80;
 
-/// A directory in memory.
+/// An in-memory directory.
 #[derive(Default)]
 struct Files(BTreeMap<String, Vec<u8>>);
 
@@ -94,7 +95,7 @@ fn read(text: &str) -> Case {
     case
 }
 
-/// What a person is told.
+/// Runs detection and renders the output that a user sees.
 fn shown(case: &Case) -> String {
     let found = match detect::detect(&case.files, &case.options) {
         Err(error) => return format!("error: {}\nhint: {}\n", error.message, error.hint),
@@ -115,7 +116,7 @@ fn shown(case: &Case) -> String {
     text
 }
 
-/// The file that is written is valid, and so is every line that is said to change something.
+/// Checks that the generated project file is valid, and so is every suggested override.
 fn check(found: &Detected, file: &str) {
     let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
     let mut parsed = spec::parse_toml("optimus.toml", file, &context).unwrap_or_else(|errors| panic!("{errors}\n{file}"));
@@ -152,7 +153,7 @@ fn each_source_directory_is_taken_for_what_it_is() {
                 fs::write(path, format!("{tree}----\n{found}")).unwrap();
             }
         }
-        // A directory on a disk says the same.
+        // The same files on disk give the same result.
         if case.files.0.len() < 100 {
             let disk = tempfile::tempdir().unwrap();
             for (path, text) in &case.files.0 {

@@ -1,4 +1,4 @@
-//! The product as a user meets it: the real binary, real processes, kernel limits. Needs root and cgroups.
+//! End-to-end tests with the real binary, real processes and kernel limits. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -32,7 +32,7 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     sandbox.run(&["events"]).expect(0);
     sandbox.run(&["nodes"]).expect(0);
 
-    // The limits of the file are in the kernel.
+    // The kernel enforces the limits from the project file.
     let memory = cgroup_file(pid_of(&copies[0]), "memory", "memory.limit_in_bytes").unwrap();
     assert_eq!(memory.trim(), (128u64 << 20).to_string());
 
@@ -87,7 +87,7 @@ fn a_directory_without_a_project_file_is_deployed() {
     }
     let pages = port_of(&sandbox.ready_copies("pages", 1)[0]);
     assert_eq!(http_get(pages, "/.env").unwrap().0, 404);
-    // What the node can run is told a moment after its start.
+    // The node reports its toolchains shortly after it starts.
     let python = wait_for("the node's toolchains", || {
         let nodes = sandbox.run(&["nodes", "--json"]).expect(0).json();
         nodes["items"][0]["attributes"]["toolchain.python"].as_str().map(str::to_owned)
@@ -144,9 +144,9 @@ fn a_burner_gets_half_a_core() {
     favour(pid_of(copy));
     let used = || cgroup_file(pid_of(copy), "cpuacct", "cpuacct.usage").unwrap().trim().parse::<u64>().unwrap();
     let (at, before) = (Instant::now(), used());
-    std::thread::sleep(Duration::from_secs(10)); // the span that is measured, not a wait for something
+    std::thread::sleep(Duration::from_secs(10)); // the measurement interval, not a wait for a condition
     let cores = (used() - before) as f64 / at.elapsed().as_nanos() as f64;
-    // It may get less on a machine that has other work.
+    // A busy machine may give the replica less.
     assert!((0.25..=0.55).contains(&cores), "used {cores:.3} cores, limit 0.5");
 }
 
@@ -192,7 +192,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     let after = sandbox.ready_copies("web", 2);
     assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before[..2]);
 
-    // The agent dies; one copy dies while nobody looks; the other is found again untouched.
+    // While the agent is down, one replica dies. The restarted agent adopts the other unchanged.
     sandbox.process(agent).kill();
     assert!(before[..2].iter().all(|&pid| alive(pid)));
     kill(before[1]);
@@ -209,7 +209,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     wait_for("the copies to end", || sandbox.run(&["ps", "--json"]).json()["items"].as_array().is_some_and(Vec::is_empty).then_some(()));
 }
 
-/// An upgrade and its rollback: the agents, and the runners they start, are of two different pairs of files.
+/// Simulates an agent upgrade and its rollback, with two different pairs of agent and runner binaries.
 #[test]
 fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
     let mut sandbox = Sandbox::new();
@@ -223,11 +223,11 @@ fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
     fs::create_dir(&other).unwrap();
     for name in ["optimus", "optimus-runner"] {
         fs::copy(bin_dir().join(name), other.join(name)).unwrap();
-        // What follows the program in its file changes the file and not what it does.
+        // Appending bytes changes the file but not its behaviour.
         fs::File::options().append(true).open(other.join(name)).unwrap().write_all(b"of another release").unwrap();
     }
 
-    // It is asked to end, as an upgrade does. What starts from then on is of the other one; what runs stays as it is.
+    // Stop the agent gracefully, as an upgrade does. New replicas use the new runner, and running ones are untouched.
     sandbox.process(old).signal(libc::SIGTERM);
     assert_eq!(sandbox.process(old).wait(), Some(0), "{}", sandbox.process(old).output());
     let new = sandbox.agent_of(&other);
@@ -241,7 +241,7 @@ fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
     let runner_of = |bin: &Path| bin.join("optimus-runner").canonicalize().unwrap();
     assert_eq!([runner(mixed[0]), runner(mixed[1])], [runner_of(&bin_dir()), runner_of(&other)]);
 
-    // Back again, without a farewell. Each agent has a runner of the other one to take over.
+    // Roll back with a kill. Each agent thus has to adopt a runner of the other version.
     sandbox.process(new).kill();
     sandbox.agent_alone();
     wait_for("the node to be heard again", || {
@@ -269,7 +269,7 @@ fn an_agent_without_its_ledger_is_told_again_what_runs_here() {
         fs::remove_file(sandbox.path("agent").join(file)).unwrap();
     }
     sandbox.agent();
-    // Only one that has taken them up can stop the right one, and start another.
+    // Only an agent that has adopted the replicas can stop the right one and start another.
     sandbox.run(&["scale", "web", "2"]).expect(0);
     wait_for("the third copy to end", || (!alive(before[2])).then_some(()));
     sandbox.run(&["scale", "web", "3"]).expect(0);
@@ -296,14 +296,15 @@ fn a_killed_copy_is_started_again() {
     assert!(sandbox.run(&["events"]).expect(0).stdout.contains("SIGKILL"));
 }
 
-/// Every way to fail gives one clear reason in `deploy`, `status`, `explain` and the API.
+/// Each failure mode gives one clear reason in `deploy`, `status`, `explain` and the API.
 #[test]
 fn failures_say_why() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let taken = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    // Only what can't become ready takes all of that time: enough for its fault to show, however busy the machine is.
+    // Only a replica that never becomes ready uses the whole deadline. It is long enough for the fault to show on a
+    // busy machine.
     let rest = "restart = { delay = \"100ms\", delay_max = \"100ms\" }\n[update]\ndeadline = \"15s\"\n";
     let silent = "import time\nprint('up', flush=True)\ntime.sleep(600)\n";
     let cases = [
@@ -318,7 +319,7 @@ fn failures_say_why() {
         let dir = sandbox.project(name, &[("optimus.toml", &text), ("app.py", silent)]);
         let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6);
         assert!(said.stderr.contains(code) && said.stderr.contains(word), "{name}: deploy\n{}", said.all());
-        // Also between two tries. Only in the moment in which it runs there is nothing to say.
+        // The reason is also shown between restarts. Poll, because it is absent during the moment the replica runs.
         let copy = format!("{name}-0");
         for (asked, words) in
             [(vec!["status"], [name, code]), (vec!["explain", copy.as_str()], [code, word]), (vec!["ps", "--json"], [name, word])]
@@ -386,7 +387,7 @@ fn output_that_finds_no_disk_is_told_and_harms_nothing() {
 #[test]
 fn without_root_everything_runs_and_says_what_is_not_enforced() {
     let mut sandbox = Sandbox::new();
-    // The nobody user owns this sandbox; a copy of the binaries where it may read them.
+    // Give the sandbox to the user `nobody`, with a copy of the binaries that this user can read.
     let bins = sandbox.path("bin");
     fs::create_dir_all(&bins).unwrap();
     for name in ["optimus", "optimus-runner"] {
@@ -425,10 +426,10 @@ fn without_root_everything_runs_and_says_what_is_not_enforced() {
     assert!(copies.iter().all(|c| !alive(pid_of(c))));
 }
 
-// ---- looking at the kernel ----
+// ---- kernel helpers ----
 
 fn kill(pid: i32) {
-    // SAFETY: plain kill(2) of a copy of this test.
+    // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGKILL) }, 0);
 }
 
@@ -436,7 +437,7 @@ fn cgroup_file(pid: i32, controller: &str, file: &str) -> Option<String> {
     fs::read_to_string(cgroup_dir(pid, controller)?.join(file)).ok()
 }
 
-/// Puts a copy before all else that this machine has to do: its limit is measured, not its weight.
+/// Gives a replica the highest CPU weight on this machine, so that the test measures its limit and not its weight.
 fn favour(pid: i32) {
     for dir in cgroup_dir(pid, "cpu").unwrap().ancestors().take(2) {
         fs::write(dir.join("cpu.shares"), "262144").unwrap();

@@ -1,4 +1,4 @@
-//! Environments as a user meets them: the real binary and real processes. Needs root and cgroups.
+//! End-to-end tests of environments and promotion, with the real binary and real processes. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -18,7 +18,7 @@ fn set_secret(sandbox: &Sandbox, name: &str, value: &str, more: &[&str]) -> Stri
     text
 }
 
-/// Built as something else each time.
+/// A project file whose build produces a different output each time.
 fn file(version: &str) -> String {
     format!(
         "project = \"shop\"\n[service.web]\nbuild = \"cat /proc/sys/kernel/random/uuid > made\"\nrun = \"MADE=$(cat made) exec sleep 600\"\n\
@@ -38,7 +38,7 @@ fn promote(sandbox: &Sandbox, from: &str, to: &str, more: &[&str]) -> Said {
     sandbox.run(&args)
 }
 
-/// Waits until the one process of an environment has these variables, and gives what it was built as.
+/// Waits until the environment's only replica has these variables, and returns the random id of its build.
 fn runs(sandbox: &Sandbox, environment: &str, wanted: &[&str]) -> String {
     wait_for(&format!("a process in {environment} with {wanted:?}"), || {
         let copies: Vec<Value> = sandbox.copies(&format!("shop/{environment}/web"));
@@ -50,7 +50,7 @@ fn runs(sandbox: &Sandbox, environment: &str, wanted: &[&str]) -> String {
     })
 }
 
-/// Digest of what the release of an environment runs from.
+/// The artifact digest of an environment's current release.
 fn artifact(sandbox: &Sandbox, environment: &str) -> String {
     let releases = sandbox.run(&["releases", &format!("shop/{environment}/web"), "--json"]).expect(0).json();
     let current = releases["items"].as_array().unwrap().iter().find(|release| release["current"] == true);
@@ -71,7 +71,7 @@ fn a_release_goes_from_dev_to_prod_and_back_with_its_code_config_and_secrets() {
     assert_eq!(runs(&sandbox, "staging", &["VERSION=one", "LEVEL=debug", "API_KEY=zebra-staging"]), made);
     let rehearsed = promote(&sandbox, "staging", "prod", &["--dry-run"]).expect(0);
     assert!(rehearsed.all().contains("waiting for approval"), "{}", rehearsed.all());
-    // Held: nothing of it runs, until somebody approves.
+    // The deployment is held: nothing runs until a user approves it.
     let held = promote(&sandbox, "staging", "prod", &[]).expect(0);
     assert!(held.all().contains("optimus approve"), "{}", held.all());
     assert!(sandbox.copies("shop/prod/web").is_empty());
@@ -80,7 +80,7 @@ fn a_release_goes_from_dev_to_prod_and_back_with_its_code_config_and_secrets() {
     let digests = ["dev", "staging", "prod"].map(|environment| artifact(&sandbox, environment));
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 
-    // The next one, with other code and another secret; then back, all together.
+    // Promote a second release with new code and a new secret, then roll both back together.
     set_secret(&sandbox, "shop/prod/API_KEY", "zebra-prod-2", &[]);
     deploy(&sandbox, "two").expect(0);
     promote(&sandbox, "dev", "staging", &[]).expect(0);

@@ -1,15 +1,15 @@
-//! What must not run twice: two agents, one of them stopped or killed, and what the copies themselves wrote down.
-//! Needs root and cgroups.
+//! Tests that an exclusive workload never runs twice when one of two agents is stopped or killed. The evidence is a log
+//! that the replicas write themselves. Needs root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
 
 use optimus_tests::harness::*;
 
-/// Who wrote, in the order of their clocks: one entry for each time another one began.
+/// Returns the nodes that wrote to the log, in timestamp order, with one entry per change of writer.
 fn turns(log: &std::path::Path) -> Vec<String> {
     let text = fs::read_to_string(log).unwrap_or_default();
-    // Several write to one file: a line without its end is not finished yet.
+    // Skip a line without a newline: it is still being written.
     let mut lines: Vec<(u128, &str)> = text
         .split_inclusive('\n')
         .filter_map(|line| line.strip_suffix('\n')?.split_once(' '))
@@ -31,7 +31,7 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
         ("two", sandbox.another_agent("two", 2, &format!("{}-{}", first_port + 50, first_port + 99))),
     ];
     let log = sandbox.path("written");
-    // It ignores being asked to stop: nothing but its runner ends it.
+    // The replica ignores SIGTERM, so only its runner can end it.
     let run = format!("trap '' TERM; while :; do echo $(date +%s%N) $OPTIMUS_NODE >> {}; sleep 0.02; done", log.display());
     let file = format!("name = \"db\"\nexclusive = true\nmemory = \"32M\"\nstop = {{ grace = \"1s\" }}\nrun = {run:?}\n");
     let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
@@ -42,7 +42,7 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
         wait_for("another one writes", || turns(&log).last().filter(|last| *last != from).cloned());
     };
 
-    // Its agent stands still, and knows nothing of the time that passes.
+    // Freeze the agent, so that it cannot notice its lease expiring.
     let first = holder(&sandbox);
     let stopped = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     let pid = pid_of(&sandbox.copies("db")[0]);
@@ -60,7 +60,7 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
     };
     both_up(&sandbox);
 
-    // All of its host stands still, as one that sleeps. Nobody there can end it, and it does nothing.
+    // Freeze the whole host, as if it were suspended. Nothing there can kill the replica, but it does not run either.
     let asleep = agents.iter().find(|(name, _)| *name == second).unwrap().1;
     let pid = pid_of(&sandbox.copies("db")[0]);
     let (agent, runner) = (sandbox.process(asleep).pid() as i32, parent_of(pid));
@@ -69,13 +69,13 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
     }
     moved(&second);
     assert!(alive(pid));
-    // It wakes up: its runner sees what time it is before it asks anybody.
+    // On wake-up, the runner checks the clock before contacting anything else.
     send(runner, libc::SIGCONT);
     wait_for("it is ended", || (!alive(pid)).then_some(()));
     send(agent, libc::SIGCONT);
     both_up(&sandbox);
 
-    // The agent that has it now dies, and the copy could live on.
+    // Kill the agent that now holds the replica, which could otherwise keep running.
     let killed = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     sandbox.process(killed).kill();
     moved(&first);

@@ -1,4 +1,5 @@
-//! Configuration files and secrets in files as a user meets them: the real binary and real processes. Needs root and cgroups.
+//! End-to-end tests of config files and file-mounted secrets, with the real binary and real processes. They need root
+//! and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -9,7 +10,7 @@ use std::process::{Command, Stdio};
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-/// `web` says when it was told to read its files again; `old` reads its file only when it starts.
+/// `web` logs each reload signal. `old` reads its file only at startup.
 const WEB: &str = "[service.db]\nrun = \"exec sleep 600\"\nport = \"auto\"\nhealth = \"none\"\nmemory = \"16M\"\ncpu = 0.05\n\n\
     [service.web]\nrun = \"trap 'echo reloaded' HUP; while :; do sleep 0.05; done\"\nuser = \"nobody\"\nmemory = \"16M\"\ncpu = 0.1\n\
     [service.web.identity]\nvault = \"https://vault.example\"\n\
@@ -30,7 +31,7 @@ fn project(sandbox: &Sandbox) -> PathBuf {
 fn secret(sandbox: &Sandbox, verb: &str, name: &str, value: &str) -> String {
     let args = ["secret", verb, &format!("shop/dev/{name}")].map(str::to_owned);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    // A cluster that has only begun takes none yet.
+    // Retry, because a cluster that has just started does not accept secrets yet.
     wait_for(&format!("secret {name}"), || {
         let mut child = sandbox.command(&args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
@@ -40,17 +41,17 @@ fn secret(sandbox: &Sandbox, verb: &str, name: &str, value: &str) -> String {
     })
 }
 
-/// The user `nobody` of Debian.
+/// The uid of `nobody` on Debian.
 const NOBODY: u32 = 65_534;
 
-/// A variable of a process.
+/// Reads an environment variable of a process.
 fn variable(pid: i32, name: &str) -> Option<String> {
     let bytes = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
     let own = bytes.split(|b| *b == 0).find_map(|line| line.strip_prefix(format!("{name}=").as_bytes()));
     own.map(|value| String::from_utf8_lossy(value).into_owned())
 }
 
-/// The copy of a workload that runs, and where its files are.
+/// Returns the workload's running replica and the directory of its config files.
 fn running(sandbox: &Sandbox, workload: &str) -> (Value, PathBuf) {
     let copy = sandbox.ready_copies(workload, 1).remove(0);
     let files = wait_for("the variable of its files", || variable(pid_of(&copy), "OPTIMUS_FILES"));
@@ -61,7 +62,7 @@ fn reloads(sandbox: &Sandbox) -> usize {
     sandbox.run(&["logs", "web"]).stdout.matches("reloaded").count()
 }
 
-/// The files below a directory that hold `text`.
+/// Collects the files under `dir` that contain `text`.
 fn holding(dir: &Path, text: &str, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -83,7 +84,7 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let dir = project(&sandbox).display().to_string();
-    // Other users pass through it to what is theirs.
+    // Other users must be able to traverse the sandbox to reach their files.
     std::fs::set_permissions(sandbox.dir.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     secret(&sandbox, "set", "TLS_KEY", "zebra-one");
     secret(&sandbox, "set", "DB_PASSWORD", "zebra-two");
@@ -101,7 +102,7 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     let kind = Command::new("stat").args(["-f", "-c", "%T"]).arg(&files).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&kind.stdout).trim(), "tmpfs");
 
-    // A service that starts elsewhere, and a secret that is rotated: the same process reads its files again.
+    // When a service moves or a secret is rotated, the same process reloads its files.
     let port = |sandbox: &Sandbox| port_of(&sandbox.ready_copies("db", 1)[0]);
     let before = port(&sandbox);
     wait_for("the address of the database", || read("app.conf").contains(&format!(":{before}\npassword = zebra-two\n")).then_some(()));
@@ -118,17 +119,17 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     assert!(alive(pid) && pid_of(&sandbox.ready_copies("web", 1)[0]) == pid);
     let seen = std::fs::read_to_string(format!("/proc/{pid}/root/etc/optimus-test-app.conf")).unwrap();
     assert!(seen.contains(&format!(":{after}\n")), "{seen}");
-    // Back with the release, also as it runs.
+    // A rollback also updates the files without a restart.
     sandbox.run(&["rollback", "web", "--to", "1"]).expect(0);
     wait_for("the key of before", || (read("key") == "zebra-one").then_some(()));
 
     let shown = sandbox.run(&["config", "render", &dir, "--file", "app.conf"]).expect(0).stdout;
     assert!(shown.contains(&format!(":{after}\npassword = ***\n")), "{shown}");
 
-    // What reads its file only at its start has been started anew, at a moment of its own.
+    // A workload that reads its file only at startup is eventually restarted.
     wait_for("a start with the new address", || sandbox.run(&["logs", "old"]).stdout.contains(&format!("db at {after}.")).then_some(()));
 
-    // Nobody else finds them: on no disk, in no argument, in nothing that is told or sent away.
+    // The secrets must not appear on disk, in process arguments, in CLI output or in the support bundle.
     let bundle = sandbox.path("bundle.json").display().to_string();
     sandbox.run(&["support-bundle", "--out", &bundle]).expect(0);
     assert!(std::fs::read_to_string(&bundle).unwrap().contains("\"web-0\""));
@@ -145,7 +146,7 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     }
     sandbox.run(&["stop", "web"]).expect(0);
     wait_for("its files to be gone", || (!files.exists()).then_some(()));
-    let _ = std::fs::remove_file("/etc/optimus-test-app.conf"); // where it was mounted
+    let _ = std::fs::remove_file("/etc/optimus-test-app.conf"); // the mount point
 }
 
 #[test]
@@ -177,7 +178,7 @@ fn a_repository_and_an_image_are_deployed_without_a_directory() {
     assert!(said.code == 1 && said.stderr.contains("nowhere"), "{}", said.stderr);
     let said = sandbox.run(&["deploy", "--git", &url, "--ref=--upload-pack=touch x"]);
     assert!(said.code == 2 && said.stderr.contains("is no branch, tag or commit"), "{}", said.stderr);
-    // Whether there is an engine is the node's business; what would run is said without.
+    // A dry run shows the plan even if no node has a container engine.
     let planned = sandbox.run(&["deploy", "--image", "registry.example/team/Nginx:1.27", "--port", "80", "--project", "edge", "--dry-run"]);
     assert!(planned.all().contains("edge/dev/nginx"), "{}", planned.all());
 }

@@ -1,6 +1,6 @@
-//! Replays `fuzz/corpus` through the fuzz targets: what once broke something stays whole.
+//! Replays `fuzz/corpus` through the fuzz targets as a regression test.
 //!
-//! `UPDATE_EXPECT=1` writes the seeds that are missing; others are put there by hand, with the fix of what they broke.
+//! `UPDATE_EXPECT=1` writes missing seeds. Inputs that found a bug are added manually, together with the fix.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -40,7 +40,7 @@ fn context() -> Context {
     Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None }
 }
 
-/// One good input for each way through each target.
+/// One valid input for each code path of each target.
 fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let project = spec::parse_toml("optimus.toml", SPEC, &context()).unwrap().spec;
     let workload = project.workloads.values().next().unwrap();

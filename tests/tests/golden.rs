@@ -1,7 +1,7 @@
-//! Bytes that releases left on disks and wires decode for ever.
+//! Golden-file tests: bytes that earlier releases wrote to disk or sent over the network must always decode.
 //!
-//! `UPDATE_EXPECT=1` writes files that are missing; it never rewrites one. A change that fails here changed the
-//! meaning of bytes that exist: give it a new version instead.
+//! `UPDATE_EXPECT=1` writes missing files but never rewrites one. A failure here means that a change altered the
+//! meaning of existing bytes. Introduce a new version instead.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -434,7 +434,7 @@ fn webhook() -> WebhookChange {
     WebhookChange::Set { name: Name::new("chat").unwrap(), hook, vault: Some(Vault { id: vec![3], key_sealed: vec![4], root_key: vec![] }) }
 }
 
-/// Fails to compile when a command is added that has no golden bytes.
+/// Returns the golden file name of a command. The exhaustive match stops compiling when a command is added without one.
 fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Access(_) => "access",
@@ -611,7 +611,7 @@ fn messages() -> Vec<(&'static str, Message)> {
     ]
 }
 
-/// The bytes of a file, made now if there are none and they may be.
+/// Reads a golden file. If it is missing and `UPDATE_EXPECT` is set, creates it from `fresh` first.
 fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
     let path = dir.join(format!("{name}.bin"));
     if !path.exists() && std::env::var_os("UPDATE_EXPECT").is_some() {
@@ -625,7 +625,7 @@ fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
 fn every_command_of_v1_still_decodes() {
     let dir = repo_root().join("tests/golden/commands-v1");
     for (name, command) in commands() {
-        // Some have several forms: `backup_ask_until`.
+        // Some commands have several forms, such as `backup_ask_until`.
         assert!(name.starts_with(name_of(&command)), "{name} is a {}", name_of(&command));
         let proposal = Proposal { at: Timestamp(1_000), request: Some((RequestId(uuid(6)), vec![1, 2, 3])), command };
         let bytes = golden(&dir, name, &codec::to_msgpack(&proposal));

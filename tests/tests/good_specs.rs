@@ -1,6 +1,7 @@
-//! Every file of `good-specs/` is read as the JSON beside it says: the whole spec, with defaults, and the warnings.
+//! Checks that each file in `good-specs/` parses to the JSON beside it: the full spec with defaults, and the warnings.
 //!
-//! A first line `# environment: NAME` chooses one. `UPDATE_EXPECT=1` rewrites the JSON; read it before it is committed.
+//! A first line `# environment: NAME` selects the environment. `UPDATE_EXPECT=1` rewrites the JSON; review it before
+//! committing.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -44,7 +45,7 @@ fn each_good_spec_is_read_as_expected() {
     assert!(specs.len() >= 20, "{} good specs", specs.len());
 }
 
-/// A part of a file is read below what a file has at its top.
+/// A snippet that is not a complete file is parsed with a minimal header prepended.
 #[test]
 fn the_project_files_in_the_guides_are_read() {
     let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };

@@ -1,7 +1,8 @@
-//! Random and mutated bytes on the ports of the real server: clear errors, no panic, no growth.
+//! Sends random and mutated bytes to the real server's ports. It must return clear errors, without panics or memory
+//! growth.
 //!
-//! Bounded in count, loopback only. The memory check compares the server after a warm-up with the server
-//! after the whole run.
+//! The number of inputs is bounded, and only loopback is used. The memory check compares the server after a warm-up
+//! with the server after the whole run.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -14,10 +15,10 @@ use optimus_control_plane::api::server::{CONNECTIONS_PER_ADDRESS, HANDSHAKE_TIME
 use optimus_host::open_files;
 use optimus_tests::harness::*;
 
-/// Connections or datagrams of one kind in the measured part; a quarter of it warms up.
+/// Rounds of each kind of input in the measured part. The warm-up runs half as many.
 const ROUNDS: u64 = 400;
 
-/// SplitMix64: the run is the same each time.
+/// A SplitMix64 generator, so that every run is the same.
 struct Random(u64);
 impl Random {
     fn next(&mut self) -> u64 {
@@ -33,7 +34,7 @@ impl Random {
     fn bytes(&mut self, n: usize) -> Vec<u8> {
         (0..n).map(|_| self.next() as u8).collect()
     }
-    /// Changes, drops, doubles and inserts bytes.
+    /// Changes, drops, duplicates and inserts bytes.
     fn mutate(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut out = bytes.to_vec();
         for _ in 0..=self.below(6) {
@@ -62,7 +63,8 @@ struct Target {
     token: String,
 }
 
-/// How the server's own host reaches it. That this is the context in use is written down after it, when the server answers already.
+/// Reads the server's own CLI context by name. It is marked as the current context only after the server already
+/// responds.
 fn context(sandbox: &Sandbox) -> serde_json::Value {
     serde_json::from_str(&fs::read_to_string(sandbox.path("config/optimus/contexts/server.json")).unwrap()).unwrap()
 }
@@ -82,7 +84,7 @@ impl Target {
         Target { api: sandbox.api_port, quic: sandbox.agent_port, tls: Arc::new(tls), token: context["token"].as_str().unwrap().to_owned() }
     }
 
-    /// Raw bytes on the TLS port.
+    /// Sends raw bytes to the TLS port.
     fn raw_tcp(&self, bytes: &[u8]) {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.api)) else { return };
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
@@ -91,7 +93,7 @@ impl Target {
         let _ = stream.read(&mut [0u8; 256]);
     }
 
-    /// Bytes inside a good TLS connection; gives what came back.
+    /// Sends bytes over a valid TLS connection and returns the response.
     fn in_tls(&self, bytes: &[u8]) -> Vec<u8> {
         self.over(TcpStream::connect(("127.0.0.1", self.api)).unwrap(), bytes)
     }
@@ -108,7 +110,7 @@ impl Target {
                 Ok(0) | Err(_) => break,
                 Ok(n) => answer.extend_from_slice(&buffer[..n]),
             }
-            // One answer is enough; an idle connection would cost us the time-out.
+            // Stop after one response, to avoid waiting for the read timeout.
             if String::from_utf8_lossy(&answer).contains("\r\n\r\n") {
                 break;
             }
@@ -141,7 +143,7 @@ impl Target {
             let size = random.below(2000);
             let noise = random.bytes(size);
             self.raw_tcp(&noise);
-            // A TLS record head in front gets noise past the first check.
+            // A TLS record header gets the noise past the first check.
             self.raw_tcp(&[&[22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3][..], &noise].concat());
             let mutant = random.mutate(&seeds[n as usize % seeds.len()]);
             let answer = self.in_tls(&mutant);
@@ -149,7 +151,7 @@ impl Target {
             assert!(!text.starts_with("HTTP/1.1 500"), "{}\n{text}", String::from_utf8_lossy(&mutant));
             for _ in 0..4 {
                 let _ = udp.send(&noise);
-                // A long header with a version we speak: an Initial packet of noise.
+                // A QUIC long header with a supported version: an Initial packet full of noise.
                 let mut initial = vec![0xC3, 0, 0, 0, 1, 8];
                 initial.extend(random.bytes(1200));
                 let _ = udp.send(&initial);
@@ -173,7 +175,7 @@ fn garbage_on_the_ports_is_refused_and_costs_no_memory() {
     let pid = sandbox.process(server).pid();
     let warm = rss_kib(pid);
     target.round(&mut random, ROUNDS);
-    // What the last connections took is given back when the server has noticed their end.
+    // The server frees the memory of the last connections once it notices that they are closed.
     let (most, began) = (warm + warm / 10, Instant::now());
     while rss_kib(pid) > most && began.elapsed() < 2 * HANDSHAKE_TIMEOUT {
         std::thread::sleep(Duration::from_millis(100));
@@ -185,7 +187,7 @@ fn garbage_on_the_ports_is_refused_and_costs_no_memory() {
     assert!(!log.contains("panicked"), "{log}");
 }
 
-/// Connects from another address of this host.
+/// Connects from another loopback address.
 fn connect_from(source: [u8; 4], port: u16) -> TcpStream {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let stream = runtime.block_on(async {
@@ -207,7 +209,7 @@ fn one_address_does_not_take_every_connection() {
     let ask = target.request("GET", "/healthz", "");
     let is_served = |connect: &dyn Fn() -> TcpStream| {
         let began = Instant::now();
-        // Within the time for which those that say nothing are held.
+        // Give up before the silent connections hit the handshake timeout.
         while !target.over(connect(), &ask).starts_with(b"HTTP/1.1 200") {
             if began.elapsed() > HANDSHAKE_TIMEOUT / 2 {
                 return false;

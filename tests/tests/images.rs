@@ -1,4 +1,5 @@
-//! Releases that run from an image, with a real engine: nothing that runs is touched before its successor can run.
+//! Tests of image builds and releases with a real container engine. A running replica is never touched before its
+//! successor can run.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -8,7 +9,7 @@ use std::process::Command;
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
-/// What the engine of the agent's tests asks of those who use it.
+/// The helper that the `engine` module expects from the agent's tests.
 mod support {
     pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
         optimus_tests::harness::wait_for(what, look)
@@ -20,10 +21,10 @@ mod engine;
 
 use engine::{Engine, IMAGE};
 
-/// Where the agent of a cluster is among its processes.
+/// The agent's index among the sandbox's processes.
 const AGENT: usize = 1;
 
-/// Starts the agent with the engine, for the first time or again.
+/// Starts or restarts the agent with the given engine.
 fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     let from = sandbox.workload_ports;
     let (ports, data) = (format!("{from}-{}", from + ports - 1), sandbox.path("agent").display().to_string());
@@ -35,7 +36,7 @@ fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     sandbox.start_command("agent", agent);
 }
 
-/// A cluster of one whose node uses the engine, and knows it by now.
+/// Starts a single-node cluster and waits until the node has detected the engine.
 fn cluster(engine: &Engine, ports: u16) -> Sandbox {
     let mut sandbox = Sandbox::new();
     sandbox.server();
@@ -60,7 +61,7 @@ fn processes(id: &str) -> Vec<String> {
     its.filter_map(|pid| fs::read_to_string(pid.join("cmdline")).ok()).map(|line| line.replace('\0', " ")).collect()
 }
 
-/// Whatever there is of a build beside its output.
+/// Lists the cgroups, mounts, processes and files that a build has left behind.
 fn left(sandbox: &Sandbox, id: &str) -> Vec<String> {
     let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("build.{id}*")]).output().unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -88,7 +89,7 @@ fn a_directory_with_a_dockerfile_is_built_and_answers() {
     assert_eq!(http_get(port_of(copy), "/index.html").unwrap(), (200, "built\n".to_owned()));
     let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     assert!(again.stderr.contains("already as the file says"), "{}", again.all());
-    // Its steps were root of their container, and nobody of this host.
+    // The build steps ran as root in their container, mapped to an unprivileged host uid.
     let who = http_get(port_of(copy), "/who").unwrap().1;
     let words: Vec<&str> = who.split_whitespace().collect();
     assert!(words[..3] == ["0", "0", "2013265920"] && words[5..].contains(&"1000"), "{who}");
@@ -97,14 +98,14 @@ fn a_directory_with_a_dockerfile_is_built_and_answers() {
     let ours = fs::read_to_string(sandbox.path("agent").join("images.json")).unwrap();
     assert!(ours.contains("optimus-build:"), "once unused for long, it is ours to delete: {ours}");
 
-    // The same image by its name, without a directory.
+    // Deploy the same image by name, without a directory.
     let images = engine.docker(&["images", "--format", "{{.Repository}}:{{.Tag}}"]);
     engine.docker(&["tag", images.lines().find(|image| image.starts_with("optimus-build:")).unwrap(), "optimus-test/boxed:1"]);
     sandbox.run(&["deploy", "--image", "optimus-test/boxed:1", "--name", "plain", "--port", "8080"]).expect(0);
     assert_eq!(http_get(port_of(&sandbox.ready_copies("plain", 1)[0]), "/index.html").unwrap().1, "built\n");
 }
 
-/// Starts more processes than a build may have, and writes down whether it could.
+/// A build step that tries to exceed the process limit and records whether it could.
 const LIMITED: &str =
     "RUN (n=0; while test $n -lt 1100; do sleep 60 & n=$((n + 1)); done; echo free > /processes) || echo limited > /processes\n";
 
@@ -136,7 +137,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
         assert_eq!(log.matches(told).count(), 2, "{log}");
         assert!(host.accept().is_err(), "nobody came");
     }
-    // Nor does what builds it fetch anything there.
+    // The builder itself cannot fetch from the host either.
     let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{own}:{port}/x /x\n"))]);
     let said = sandbox.run(&["deploy", dir.to_str().unwrap()]);
     assert!(said.code != 0 && said.all().contains("ADD failed"), "{}", said.all());
@@ -164,7 +165,7 @@ fn an_image_that_cannot_be_had_is_found_out_while_the_old_copy_runs() {
     let engine = Engine::new();
     let sandbox = cluster(&engine, 1);
     let deploy = |image: &str, more: &[&str]| {
-        // One port for all copies: the old one has to leave before the next can start.
+        // With a fixed port, the old replica must stop before the new one can start.
         let file = format!(
             "name = \"web\"\nproject = \"shop\"\nimage = \"{image}\"\nrun = [\"httpd\", \"-f\", \"-p\", \"{port}\"]\nports = {{ http = {port} }}\n",
             port = sandbox.workload_ports
@@ -177,7 +178,7 @@ fn an_image_that_cannot_be_had_is_found_out_while_the_old_copy_runs() {
     deploy(IMAGE, &[]).expect(0);
     let before = sandbox.ready_copies("web", 1);
 
-    // Nobody listens there, so it fails at once.
+    // Nothing listens on this port, so the pull fails immediately.
     let said = deploy("127.0.0.1:9/shop/web:2", &[]).expect(6).all();
     assert!(said.contains("127.0.0.1:9/shop/web:2"), "{said}");
     let after = sandbox.ready_copies("web", 1);

@@ -1,4 +1,4 @@
-//! Going into copies, as a user does it. Needs root and cgroups.
+//! End-to-end tests of `exec`, `action`, `port-forward`, `cp` and `signal`. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ env = { COLOUR = "green" }
 actions = { greet = "echo hello from $COLOUR" }
 "#;
 
-/// Answers on its port, and says when it is told to reload.
+/// A web server that logs each reload signal.
 const APP: &str = r#"
 import http.server, os, signal
 signal.signal(signal.SIGHUP, lambda *_: print("reloaded", flush=True))
@@ -49,7 +49,7 @@ fn a_command_runs_as_the_copy_does_and_leaves_with_its_own_status() {
     assert!(said.stdout.ends_with(&groups), "in the same groups:\n{}\n{groups}", said.stdout);
     assert_eq!(said.stderr, "oops\n");
 
-    // Input of any length, and its end.
+    // Input of any length, and its EOF, reach the command.
     let mut big = vec![0u8; 3 << 20];
     big.iter_mut().enumerate().for_each(|(n, byte)| *byte = (n * 7 + n / 251) as u8);
     let mut child = sandbox.command(&["exec", "box", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -76,7 +76,7 @@ fn a_command_runs_as_the_copy_does_and_leaves_with_its_own_status() {
     }
 }
 
-/// `optimus ARGS` with a terminal of its own; what is typed and seen.
+/// Runs `optimus ARGS` on a pseudo-terminal, to type input and read output.
 struct Typist {
     child: Child,
     terminal: File,
@@ -101,13 +101,13 @@ impl Typist {
             });
         }
         let child = command.spawn().unwrap();
-        drop(command); // its copies of the terminal
+        drop(command); // closes our handles to the child's side of the terminal
         Typist { child, terminal: File::from(ours), seen: String::new() }
     }
     fn types(&mut self, text: &str) {
         self.terminal.write_all(text.as_bytes()).unwrap();
     }
-    /// Reads on until `text` is seen; forgets what came before its end.
+    /// Reads until `text` appears, and discards the output up to its end.
     fn sees(&mut self, text: &str) {
         let mut buffer = [0; 4096];
         let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
@@ -141,7 +141,8 @@ fn a_shell_has_a_terminal_that_follows_ours() {
     resize(&typist.terminal, 20, 50);
     typist.types("until [ \"$(stty size)\" = '20 50' ]; do sleep 0.05; done; echo resi''zed\r");
     typist.sees("resized");
-    // Ctrl-C ends what runs in the shell, not the shell. What says that it has begun is what is to end.
+    // Ctrl-C interrupts the foreground command, not the shell. That command prints `begun` itself, so it is known to be
+    // running.
     typist.types("sh -c 'echo be\"\"gun; exec sleep 1000'\r");
     typist.sees("begun");
     typist.types("\x03");
@@ -183,7 +184,7 @@ fn ports_files_and_signals_go_through_too() {
     }
     forward.kill().unwrap();
     forward.wait().unwrap();
-    // Only what the copy itself listens on.
+    // Only ports that the replica itself listens on can be forwarded.
     let port = sandbox.api_port.to_string();
     let mut other =
         sandbox.command(&["port-forward", "box-0", &format!("0:{port}")]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

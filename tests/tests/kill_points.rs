@@ -1,6 +1,8 @@
-//! A server is killed exactly around a flush, a vote, a snapshot, a purge or an apply, again and again in one directory.
+//! Repeatedly kills a Raft node just before or after a sync, vote, snapshot, purge or apply, reusing one data
+//! directory.
 //!
-//! After each kill everything acknowledged so far, over all lives, is there. `OPTIMUS_KILLS=20` sets how often at each point.
+//! After each kill, every write acknowledged since the first start must be present. `OPTIMUS_KILLS=20` sets the number
+//! of kills per failpoint.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -9,9 +11,9 @@ use optimus_host::failpoint::POINTS;
 use optimus_tests::dice::{Dice, number_from_env, seed_from_env};
 use optimus_tests::ledger_process::{Writer, read};
 
-/// Kills at each point without further word.
+/// Default number of kills per failpoint.
 const KILLS: u64 = 2;
-/// Further kills at a point until one has left something acknowledged: where the disk is slow, a start alone may pass it that often.
+/// Extra kills allowed until some write has been acknowledged. On a slow disk, startup alone may trigger the failpoint.
 const MORE_KILLS: u64 = 10;
 
 fn program() -> &'static Path {
@@ -27,7 +29,8 @@ fn a_kill_at_any_point_loses_no_acknowledged_write() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (mut acknowledged, mut n) = (Vec::new(), 0);
         while n < kills || (acknowledged.is_empty() && n < kills + MORE_KILLS) {
-            // Votes are rare: some at a start, then one every some hundred writes. Snapshots and purges come every 60 entries.
+            // Votes are rare: a few at startup, then one every few hundred writes. Snapshots and purges happen every 60
+            // entries.
             let pass = match point.split('.').next() {
                 Some("vote") => 3 + dice.below(3),
                 Some("compact") => 1,

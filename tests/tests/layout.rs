@@ -1,4 +1,4 @@
-//! Dependencies point one way, and documents name what there is.
+//! Checks the direction of crate dependencies, and that the docs refer only to tests that exist.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use optimus_tests::harness::repo_root;
 
-/// Names of all crates a crate of ours stands on.
+/// The names of all crates that a workspace crate depends on, including itself.
 fn tree(package: &str) -> Vec<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let args = ["tree", "--offline", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}"];
@@ -45,7 +45,7 @@ fn a_runner_stays_small() {
     assert_eq!(tree("optimus-runner"), ["optimus-runner", "libc"]);
 }
 
-/// The script that embeds the console stands on nothing, and is compiled by itself.
+/// The build script that embeds the console has no dependencies, so this test compiles it on its own.
 #[test]
 fn who_asks_for_the_console_gets_no_binary_without_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -69,7 +69,7 @@ fn who_asks_for_the_console_gets_no_binary_without_it() {
     assert!(fs::read_to_string(out.join("console_files.rs")).unwrap().contains("index.html"));
 }
 
-/// Words of four parts and more are names of tests there.
+/// On that page, any snake_case name in backticks with four or more parts is taken to be a test name.
 #[test]
 fn every_test_that_the_page_on_reliability_names_exists() {
     let git = Command::new("git").args(["grep", "-hoE", "fn [a-z0-9_]+", "--", "*.rs"]).current_dir(repo_root()).output().unwrap();

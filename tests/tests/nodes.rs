@@ -1,5 +1,5 @@
-//! Two hundred simulated agents over real QUIC against a real server: 5,000 copies, a lost host, hosts that come back,
-//! copies that crash. Larger: `scripts/bench nodes`.
+//! Runs 200 simulated agents over real QUIC against a real server: 5,000 replicas, a lost host, returning hosts and
+//! crashing replicas. For a larger run, use `scripts/bench nodes`.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use optimus_tests::sim_agents::{Fleet, FleetConfig, raise_file_limit};
 
 const AGENTS: usize = 200;
 const COPIES: usize = 5000;
-/// Generous: the machine may be busy, and the server is not optimised.
+/// Generous, because the machine may be busy and the server is a debug build.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Longest time until the server says that a host is lost, beside its lease, and from then on until all its copies have another
-/// place: by the server's own clock, so that how long this process waits for its turn does not count.
+/// Maximum delay from lease expiry until a host is marked down, and from then until all its replicas are placed
+/// elsewhere. It is measured on the server's clock, so scheduling delays of this process do not count.
 const LATE_MAX: Duration = Duration::from_secs(10);
 
 async fn fleet(sandbox: &Sandbox, agents: usize) -> Fleet {
@@ -48,13 +48,13 @@ fn deploy(sandbox: &Sandbox, name: &str, copies: usize, script: &str) {
     sandbox.run(&["deploy", dir.to_str().unwrap(), "--no-wait"]).expect(0);
 }
 
-/// What the server says of a workload.
+/// The number of ready replicas, according to the server.
 fn ready(sandbox: &Sandbox) -> u64 {
     let said = sandbox.run(&["status", "--json"]);
     if said.code == 0 { said.json()["status"]["copies_ready"].as_u64().unwrap_or(0) } else { 0 }
 }
 
-/// What happened after an index, or lately.
+/// The events after an index, or the most recent ones.
 fn events(sandbox: &Sandbox, since: Option<u64>) -> Vec<Event> {
     let since = since.map(|index| index.to_string());
     let args: Vec<&str> = ["events", "--json"].into_iter().chain(since.iter().flat_map(|index| ["--since", index])).collect();
@@ -69,7 +69,7 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Each slot runs exactly once among hosts that are connected.
+/// Whether each slot runs exactly once across the connected hosts.
 fn every_slot_runs_once(fleet: &Fleet, copies: usize) -> bool {
     let mut slots: BTreeMap<(String, u32), u32> = BTreeMap::new();
     for agent in fleet.agents.iter().filter(|a| a.connected()) {
@@ -92,7 +92,7 @@ async fn the_copies_of_a_lost_host_start_elsewhere() {
 
     // A host loses power.
     let before = events(&sandbox, None).last().unwrap().index;
-    // Not those that were told to stop.
+    // Exclude replicas that were asked to stop.
     let running = fleet.agents[7].host().copies().into_iter().filter(|c| c.running);
     let held: Vec<String> = running.map(|c| format!("{}-{}", c.key, c.index)).collect();
     let at = HostEnv::new().clock.now();
@@ -111,7 +111,8 @@ async fn the_copies_of_a_lost_host_start_elsewhere() {
         assert!(after <= LATE_MAX, "{copy} was placed {after:?} after its host was given up");
     }
 
-    // Another is only cut off: its copies run on, unseen, and are replaced; back again it gives up what was replaced.
+    // Another host is only partitioned. Its replicas keep running and are replaced. After reconnecting, it stops the
+    // replaced ones.
     let cut = fleet.agents[9].host().count().running;
     fleet.disconnect(9);
     until("the cut-off host to be missed", || !fleet.agents[9].connected() && ready(&sandbox) == COPIES as u64).await;
@@ -142,7 +143,7 @@ async fn scripts_are_played() {
         let copies = sandbox.copies("never");
         (copies.len() == 1 && copies[0]["phase"] == "running" && copies[0]["ready"] == false).then_some(())
     });
-    // A frozen host is lost like a dead one.
+    // A frozen host is marked down like a dead one.
     let host = fleet.agents.iter().position(|a| a.host().count().ready > 0).unwrap();
     fleet.freeze(host);
     until("the frozen host to be down", || {

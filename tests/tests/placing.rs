@@ -1,4 +1,5 @@
-//! Quotas, rules, devices and volumes as a user meets them: the real binary and real processes. Needs root and cgroups.
+//! End-to-end tests of quotas, constraints, devices and volumes, with the real binary and real processes. They need
+//! root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -7,7 +8,7 @@ use std::path::Path;
 
 use optimus_tests::harness::*;
 
-/// A sandbox whose node has a label and two devices, of which a file with the numbers of `/dev/full` is one.
+/// A sandbox whose node has a label and two devices. One device file has the numbers of `/dev/full`.
 fn with_devices() -> Sandbox {
     let mut sandbox = Sandbox::new();
     fs::set_permissions(sandbox.dir.path(), fs::Permissions::from_mode(0o711)).unwrap();
@@ -16,7 +17,7 @@ fn with_devices() -> Sandbox {
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
     for (name, minor) in [("acme0", 7), ("acme1", 5)] {
         let path = std::ffi::CString::new(dir.join(name).to_str().unwrap()).unwrap();
-        // SAFETY: a path and numbers.
+        // SAFETY: the arguments are a valid C string and plain integers.
         let made = unsafe { libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, minor)) };
         assert_eq!(made, 0, "{}", std::io::Error::last_os_error());
         fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o666)).unwrap();
@@ -32,13 +33,13 @@ fn with_devices() -> Sandbox {
     sandbox
 }
 
-/// Starts the cluster, and waits until its servers have agreed on what they all understand.
+/// Starts the cluster and waits until its feature level supports quotas.
 fn dev(sandbox: &mut Sandbox) {
     sandbox.dev(&[]);
     wait_for("the cluster takes quotas", || (sandbox.run(&["quota", "set", "other", "--copies", "1"]).code == 0).then_some(()));
 }
 
-/// Writes the file of a workload, and gives its directory.
+/// Writes a workload's project file and returns its directory.
 fn project(sandbox: &Sandbox, name: &str, lines: &str) -> String {
     let file = format!("name = {name:?}\nproject = \"shop\"\nmemory = \"16M..32M\"\ncpu = 0.1\n{lines}\n");
     sandbox.project(name, &[("optimus.toml", &file)]).display().to_string()
@@ -134,7 +135,7 @@ fn a_volume_outlives_its_copies_and_is_removed_only_by_hand() {
     sandbox.run(&["rm", "db", "--yes"]).expect(0);
     wait_for("the copy to end", || sandbox.copies("db").is_empty().then_some(()));
     assert!(sandbox.run(&["volume", "ls", "--orphans"]).expect(0).stdout.contains("shop/prod/data"));
-    // It goes a moment after its last copy. Until then nothing is deployed under its name.
+    // The workload is deleted shortly after its last replica. Until then, its name cannot be reused.
     wait_for("the workload to be gone", || (sandbox.run(&["ps", "db"]).code == 3).then_some(()));
     deploy(&sandbox, "db", &lines, &[]).expect(0);
     logs_with(&sandbox, "db", "runs 2");
@@ -153,7 +154,7 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
     dev(&mut sandbox);
     let (one, two) = ("run = \"exec sleep 601\" # ten minutes\ncopies = 2", "run = \"exec sleep 602\"\ncopies = 2");
     let out = sandbox.path("plan.json").display().to_string();
-    // What it says, and the revision it was made at.
+    // Returns the plan's output and the revision it was made at.
     let plan = |lines: &str| {
         let said = sandbox.run(&["plan", &project(&sandbox, "web", lines), "--env", "prod", "--out", &out]).expect(0).stdout;
         let kept: serde_json::Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
@@ -169,7 +170,7 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
         "its release keeps the file as it was written"
     );
 
-    // Somebody else was quicker: neither the plan nor the revision holds any more, and nothing is touched.
+    // After a concurrent change, both the plan and the revision are stale, and nothing is deployed.
     let (said, revision) = plan(two);
     assert!(said.contains("update shop/prod/web: release 2") && said.contains("stops 2 copies"), "{said}");
     sandbox.run(&["scale", "web", "3"]).expect(0);
@@ -187,7 +188,7 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
     let copies = sandbox.ready_copies("web", 2);
     assert!(copies.iter().all(|c| c["release"] == 2), "{copies:?}");
 
-    // There is no other node: a drain waits, until somebody wants it now.
+    // With no other node, a drain waits until it is forced.
     let node = copies[0]["node_name"].as_str().unwrap();
     let waits = sandbox.run(&["nodes", "drain", node, "--timeout", "1s"]).expect(7).stderr;
     assert!(waits.contains("2 copies left") && copies.iter().all(|c| alive(pid_of(c))), "{waits}");

@@ -1,9 +1,9 @@
-//! The power goes while a server writes; no acknowledged write may be lost, and the store must open.
+//! Simulates power loss while a server writes. No acknowledged write may be lost, and the store must reopen.
 //!
-//! A consensus node writes on a file system of its own, on a loop image. At a seeded moment it freezes: after so many
-//! acknowledgements, or exactly at a failpoint of a flush, a vote, a snapshot or a purge. What the disk holds then is
-//! copied, mounted (the journal is replayed) and opened. `OPTIMUS_POWER_CUTS=100` sets how many, `OPTIMUS_POWER_SEED` repeats.
-//! It needs root and loop devices.
+//! A Raft node writes to its own file system on a loop image. It freezes at a seeded moment: after a number of
+//! acknowledgements, or at a failpoint in a sync, vote, snapshot or purge. The disk is then copied, mounted (which
+//! replays the journal) and opened. `OPTIMUS_POWER_CUTS=100` sets the number of cuts, and `OPTIMUS_POWER_SEED`
+//! reproduces a run. The tests need root and loop devices.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use optimus_tests::dice::{Dice, number_from_env, seed_from_env};
 use optimus_tests::ledger_process::{Writer, read};
 use optimus_tests::loop_image::{LoopImage, sweep};
 
-/// Cuts without further word.
+/// Default number of power cuts.
 const CUTS: u64 = 10;
 
-/// When to cut.
+/// The moment of a power cut.
 #[derive(Debug)]
 enum When {
-    /// After that many acknowledgements, and a moment.
+    /// After this many acknowledgements, plus a delay.
     Acknowledged(usize, Duration),
-    /// At that pass of a failpoint.
+    /// At the nth hit of a failpoint.
     Point(&'static str, u64),
 }
 
-/// Every sixth cut hits any moment; the others hit one kind of work each.
+/// Every sixth cut hits a random moment. Each of the others targets one kind of operation.
 fn plan(n: u64, dice: &mut Dice) -> When {
     match n % 6 {
         0 => When::Acknowledged(1 + dice.below(2500) as usize, Duration::from_micros(dice.below(5000))),
@@ -43,7 +43,8 @@ fn plan(n: u64, dice: &mut Dice) -> When {
     }
 }
 
-/// One cut: gives how many writes were acknowledged, and what came back or why nothing did.
+/// Runs one power cut. Returns the number of acknowledged writes, and either the number of recovered writes or the
+/// faults.
 fn cut(seed: u64, when: &When, syncs: Option<u64>) -> (usize, Result<usize, Vec<String>>) {
     let program = Path::new(env!("CARGO_BIN_EXE_optimus-test-ledger"));
     let image = LoopImage::new().expect("a loop image");
@@ -89,7 +90,7 @@ fn no_acknowledged_write_is_lost_when_the_power_goes() {
     assert!(total > 50 * cuts as usize, "only {total} writes were acknowledged in {cuts} cuts: nothing was proven");
 }
 
-/// The proof that the test above can fail.
+/// Proves that the test above can fail.
 #[test]
 fn a_disk_that_only_says_it_synced_loses_writes() {
     sweep();
@@ -104,8 +105,8 @@ fn a_disk_that_only_says_it_synced_loses_writes() {
     assert!(lost > 0, "three power cuts of a disk that does not sync lost nothing: the harness sees nothing");
 }
 
-/// What agents keep of metrics may be lost, but it is never in the way: whatever a cut leaves of it opens, takes more, and tells
-/// nothing that was not so.
+/// An agent's metrics history may lose data, but must never block the agent. After any power cut it opens, accepts new
+/// samples and returns no wrong values.
 #[test]
 fn a_history_of_metrics_opens_after_a_power_cut_and_tells_nothing_wrong() {
     sweep();
@@ -118,7 +119,7 @@ fn a_history_of_metrics_opens_after_a_power_cut_and_tells_nothing_wrong() {
         History::open(config, now).expect("it opens")
     };
     let at = |second: u64| Timestamp(1_800_000_000_000) + Span::secs(second);
-    // Small enough to be kept to the last digit.
+    // The values are small enough to be stored exactly.
     let row = |second: u64| {
         let mut row = Row::empty(at(second));
         row.set(Metric::Cpu, second % 200);

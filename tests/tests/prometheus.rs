@@ -1,4 +1,4 @@
-//! A real Prometheus, Debian's, scrapes `/federate` and answers for what nodes and copies use. Needs root and cgroups.
+//! Tests that Debian's Prometheus can scrape `/federate` and query node and replica metrics. Needs root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use optimus_tests::harness::*;
 use serde_json::Value;
 
-/// Instant query of a Prometheus on loopback: the series it gives.
+/// Runs an instant query against Prometheus on loopback and returns the series.
 fn ask(port: u16, query: &str) -> Option<Vec<Value>> {
     let encoded: String =
         query.bytes().map(|b| if b.is_ascii_alphanumeric() { (b as char).to_string() } else { format!("%{b:02X}") }).collect();
@@ -31,7 +31,7 @@ fn a_prometheus_scrapes_what_nodes_and_copies_use_and_sees_when_a_node_goes() {
     let dir = sandbox.project("web", &[("optimus.toml", file)]).display().to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
 
-    // What the command line keeps is what a Prometheus needs: the CA and a token.
+    // The CLI context has what Prometheus needs: the CA and a token.
     let kept: Value = serde_json::from_slice(&fs::read(sandbox.path("config/optimus/contexts/server.json")).unwrap()).unwrap();
     for (name, field) in [("ca.pem", "ca_pem"), ("token", "token")] {
         fs::write(sandbox.path(name), kept[field].as_str().unwrap()).unwrap();
@@ -48,7 +48,7 @@ fn a_prometheus_scrapes_what_nodes_and_copies_use_and_sees_when_a_node_goes() {
             "static_configs": [{ "targets": [format!("127.0.0.1:{}", sandbox.api_port)] }],
         }],
     });
-    // JSON is YAML.
+    // JSON is valid YAML.
     fs::write(sandbox.path("prometheus.yml"), config.to_string()).unwrap();
     let port = free_tcp_port();
     let mut command = Command::new("prometheus");
@@ -71,7 +71,7 @@ fn a_prometheus_scrapes_what_nodes_and_copies_use_and_sees_when_a_node_goes() {
         (measured && !ask(port, "optimus_node_memory_bytes > 0")?.is_empty()).then_some(())
     });
 
-    // Nobody measures any more: that is told, and no old value passes for a new one.
+    // Without its agent, the node is reported as unmeasured, and no stale value appears with a new timestamp.
     sandbox.process(agent).kill();
     let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     wait_for("the node is said to be unmeasured", || {

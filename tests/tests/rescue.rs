@@ -1,5 +1,5 @@
-//! Losing the cluster and getting it back, with the real binary. The first test needs root and cgroups, as e2e does, the one of the
-//! socket needs root.
+//! Disaster recovery tests with the real binary. The first test needs root and cgroups, like the e2e tests. The admin
+//! socket test needs root.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use age::secrecy::ExposeSecret as _;
 use optimus_tests::harness::*;
 
-/// A fresh age identity: its recipient, and a file that holds it.
+/// Generates an age identity. Returns its recipient and the path of its key file.
 fn identity(sandbox: &Sandbox, name: &str) -> (String, String) {
     let identity = age::x25519::Identity::generate();
     let path = sandbox.path(name);
@@ -23,7 +23,7 @@ fn text(path: PathBuf) -> String {
     path.display().to_string()
 }
 
-/// `optimus server` with further flags, ready to answer.
+/// Starts `optimus server` with extra flags and waits until it is ready.
 fn server_with(sandbox: &mut Sandbox, more: &[&str]) -> usize {
     let (api, agent) = (format!("127.0.0.1:{}", sandbox.api_port), format!("127.0.0.1:{}", sandbox.agent_port));
     let data = text(sandbox.path("server"));
@@ -42,7 +42,7 @@ fn end(sandbox: &mut Sandbox, process: usize) {
     assert_eq!(sandbox.process(process).wait(), Some(0), "{}", sandbox.process(process).output());
 }
 
-/// Deploys a workload that waits for a node.
+/// Deploys a workload without waiting for a node, and returns the state index.
 fn deploy(sandbox: &Sandbox, name: &str) -> u64 {
     let toml = format!("name = \"{name}\"\nrun = \"/bin/sleep 1000\"\n");
     let dir = text(sandbox.project(name, &[("optimus.toml", &toml)]));
@@ -77,7 +77,7 @@ fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
     assert_eq!((verified["workloads"].as_u64(), verified["nodes"].as_u64()), (Some(1), Some(1)), "{verified}");
     assert_eq!((verified["copies"].as_u64(), verified["root_key_fits"].as_bool()), (Some(3), Some(true)), "{verified}");
 
-    // What comes after the export is lost with the server; the agent has seen it.
+    // Changes after the export are lost with the server, although the agent has seen them.
     sandbox.run(&["scale", "web", "2"]).expect(0);
     deploy(&sandbox, "one");
     let later = format!("/proc/{}", pid_of(&sandbox.ready_copies("one", 1)[0]));
@@ -87,18 +87,19 @@ fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
     let said = sandbox.run(&["cluster", "restore", &export, "--data-dir", &data, "--identity", &key, "--root-key", &root]).expect(0);
     assert!(said.stdout.contains("1 workloads, 1 nodes") && said.stdout.contains("lost"), "{}", said.all());
     let server = sandbox.server();
-    // The agent comes back without a human. What it runs goes on, also what nobody knows any more, until somebody has had a look.
+    // The agent reconnects automatically. Its replicas keep running, including unknown ones, until an operator resumes
+    // the cluster.
     wait_for("the cluster to hear of what it does not know", || {
         sandbox.run(&["cluster"]).expect(0).all().contains("does not know 1 of the copies that run").then_some(())
     });
     assert!(Path::new(&later).exists());
     sandbox.run(&["cluster", "resume"]).expect(0);
     wait_for("what nobody knows to be stopped", || (!Path::new(&later).exists()).then_some(()));
-    // It takes the older wish for the newer: three copies, two of them untouched.
+    // The restored desired state replaces the agent's newer one: three replicas, two of them untouched.
     let after = sandbox.ready_copies("web", 3);
     let (before, after): (Vec<i32>, Vec<i32>) = (before.iter().map(pid_of).collect(), after.iter().map(pid_of).collect());
     assert_eq!(after[..2], before[..2], "copies must not care");
-    // And writes go on.
+    // The restored cluster accepts writes.
     sandbox.run(&["scale", "web", "1"]).expect(0);
     sandbox.ready_copies("web", 1);
     sandbox.process(server).kill();
@@ -108,14 +109,15 @@ fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
     wait_for("the copies to end", || sandbox.run(&["ps", "--json"]).json()["items"].as_array().is_some_and(Vec::is_empty).then_some(()));
 }
 
-/// What the socket of a server says to a process of this user.
+/// Sends a request to the admin socket as user `uid` and returns the response.
 fn asked_by(uid: libc::uid_t, socket: PathBuf) -> String {
     let asking = std::thread::spawn(move || {
-        // SAFETY: plain numbers. The raw call, unlike that of libc, changes this thread alone, and it ends here.
+        // SAFETY: the arguments are plain integers. Unlike the libc wrapper, the raw system call affects only this
+        // thread, which ends with the closure.
         assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, uid, uid, uid) }, 0);
         let mut stream = UnixStream::connect(socket).unwrap();
         let mut answer = String::new();
-        // Who is refused may be so before all is written.
+        // The server may close a rejected connection before the write completes.
         let _ = stream.write_all(b"GET /v1/me HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         let _ = stream.read_to_string(&mut answer);
         answer
@@ -133,7 +135,7 @@ fn root_of_a_servers_host_needs_neither_context_nor_token_and_nobody_else_gets_i
     let said = sandbox.run(&["whoami"]).expect(0);
     assert!(said.stdout.contains("root on the host"), "{}", said.all());
     assert!(asked_by(0, socket.clone()).starts_with("HTTP/1.1 200"));
-    // Modes are not all that keeps others out.
+    // The server must reject other users even if the file modes allow access.
     for (path, mode) in [(sandbox.dir.path(), 0o755), (dir.as_path(), 0o755), (socket.as_path(), 0o666)] {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     }
@@ -161,7 +163,7 @@ fn a_passphrase_opens_an_export_and_without_a_lock_there_is_none() {
     sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &pass]).expect(0);
     let wrong = sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &bad]).expect(1);
     assert!(wrong.stderr.contains("passphrase is wrong"), "{}", wrong.stderr);
-    // No terminal to ask on.
+    // There is no terminal for a passphrase prompt.
     sandbox.run(&["cluster", "snapshot", "verify", &export]).expect(2);
 }
 
@@ -199,10 +201,10 @@ fn whatever_is_wrong_is_named_and_nothing_is_written() {
     refused(&sandbox, restore(&sandbox, &export, &key, &bad, &target), "root key does not open");
     sandbox.run(&["cluster", "snapshot", "verify", &export, "-i", &key, "--root-key", &bad]).expect(1);
 
-    // Not over a server, running or stopped.
+    // A restore never overwrites a server's data, whether it is running or stopped.
     let said = restore(&sandbox, &export, &key, &root, &data);
     assert!(said.code != 0 && said.stderr.contains("is not empty"), "{}", said.all());
-    // A server that is alone has nothing to recover from; one that runs is left alone.
+    // `recover` refuses a running server, and a single-server cluster, which cannot lose quorum.
     let said = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
     assert!(said.code != 0 && said.stderr.contains("already runs"), "{}", said.all());
     end(&mut sandbox, server);
@@ -231,7 +233,7 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
         "--snapshot-recipient",
         &recipient,
     ];
-    // Each stop ends a segment.
+    // Each shutdown closes a segment.
     let mut indexes = Vec::new();
     for name in ["one", "two", "three"] {
         let server = server_with(&mut sandbox, &flags);
@@ -267,7 +269,7 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
     assert!(beyond.code != 0 && beyond.stderr.contains("the archive ends at index"), "{}", beyond.all());
     assert!(!sandbox.path("beyond").exists());
 
-    // A restored server serves what it says, under another id, and archives beside the old chain.
+    // A restored server serves the restored state under a new id, and archives beside the old chain.
     fs::rename(sandbox.path("server"), sandbox.path("lost")).unwrap();
     fs::rename(sandbox.path("second"), sandbox.path("server")).unwrap();
     let server = server_with(&mut sandbox, &flags);
@@ -298,7 +300,7 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
     restore(&sandbox, "gap", &[]).expect(0);
 }
 
-/// Files of a directory with a prefix, sorted.
+/// Lists the `.age` files in a directory that start with `prefix`, sorted.
 fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(dir) else { return Vec::new() };
     let mut found: Vec<PathBuf> = entries

@@ -1,4 +1,4 @@
-//! Every scenario below `tests/scenarios`.
+//! Runs every scenario under `tests/scenarios`, and tests the scenario runner itself.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! Secrets as a user meets them: the real binary and real processes. Needs root and cgroups.
+//! End-to-end tests of secrets, with the real binary and real processes. They need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -33,16 +33,16 @@ fn deploy(sandbox: &Sandbox, more: &[&str]) -> Said {
     sandbox.run(&args)
 }
 
-/// What a deploy says while its secret is not there. Nothing is begun.
+/// Deploys while the secret is missing, asserts that nothing starts, and returns the output.
 fn refused(sandbox: &Sandbox) -> String {
     let named = |said: &Said| said.all().contains("there is no secret API_KEY in shop/prod");
-    // A cluster that has only begun takes no source yet.
+    // Retry, because a cluster that has just started does not accept artifacts yet.
     let said = wait_for("the name of what is missing", || Some(deploy(sandbox, &[])).filter(named));
     assert!(said.code != 0 && sandbox.copies("web").is_empty(), "{}", said.all());
     said.all()
 }
 
-/// What the process of the one copy was given.
+/// The value of `API_KEY` in the environment of the only replica.
 fn given(sandbox: &Sandbox) -> String {
     wait_for("the process and its environment", || {
         let copies = sandbox.copies("web");
@@ -53,7 +53,7 @@ fn given(sandbox: &Sandbox) -> String {
     })
 }
 
-/// The files below a directory that hold `text`.
+/// Collects the files under `dir` that contain `text`.
 fn holding(dir: &Path, text: &str, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -80,18 +80,18 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
     deploy(&sandbox, &[]).expect(0);
     assert_eq!(given(&sandbox), "zebra-first-4711");
 
-    // A new version is for what is deployed from then on.
+    // A new version applies only to later deployments.
     let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &[]);
     assert!(said.contains("version 2") && said.contains("web still has an older version"), "{said}");
     assert_eq!(given(&sandbox), "zebra-first-4711");
     let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &["--restart"]);
     assert!(said.contains("this value already") && said.contains("restarting web"), "{said}");
     wait_for("the second version", || (given(&sandbox) == "zebra-second-4712").then_some(()));
-    // And back, together with the release.
+    // A rollback restores the secret version together with the release.
     sandbox.run(&["rollback", "web", "--to", "1"]).expect(0);
     wait_for("the first version", || (given(&sandbox) == "zebra-first-4711").then_some(()));
 
-    // Among the files is what somebody who is to help gets.
+    // Create a support bundle, so that the search covers it too.
     sandbox.run(&["support-bundle", "--out", &sandbox.path("bundle.json").display().to_string()]).expect(0);
     let mut found = Vec::new();
     holding(sandbox.dir.path(), "zebra-", &mut found);
@@ -142,11 +142,11 @@ fn an_agent_goes_on_with_secrets_after_it_was_killed_and_no_server_is_there() {
     sandbox.process(server).kill();
     sandbox.process(agent).kill();
     sandbox.agent_alone();
-    // SAFETY: a signal to a process of ours.
+    // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(before, libc::SIGKILL) }, 0);
     let again =
         wait_for("another process with the secret", || pids_with("API_KEY=zebra-third-4713").into_iter().find(|pid| *pid != before));
-    // Its configuration too is made anew, of what the agent keeps sealed.
+    // The config file is also rendered again, from the agent's sealed copy of the secret.
     let environment = std::fs::read_to_string(format!("/proc/{again}/environ")).unwrap();
     let files = environment.split('\0').find_map(|line| line.strip_prefix("OPTIMUS_FILES=")).unwrap();
     assert_eq!(std::fs::read_to_string(format!("{files}/conf")).unwrap(), "key = zebra-third-4713 of prod");
@@ -155,7 +155,7 @@ fn an_agent_goes_on_with_secrets_after_it_was_killed_and_no_server_is_there() {
         holding(sandbox.dir.path(), "zebra-", &mut found);
         found
     };
-    // The agent deletes what it was started with once it has heard that it runs.
+    // The agent deletes the start file once the runner reports that the replica runs.
     let starts = || in_the_clear().iter().any(|file| file.ends_with(START_FILE));
     wait_for("its start file to be deleted", || (!starts()).then_some(()));
     assert_eq!(in_the_clear(), Vec::<String>::new());
@@ -173,7 +173,7 @@ fn a_copy_proves_to_others_who_it_is() {
     let path = environment.split('\0').find_map(|line| line.strip_prefix("OPTIMUS_IDENTITY_VAULT=")).unwrap();
     let token = std::fs::read_to_string(format!("/proc/{pid}/root{path}")).unwrap();
 
-    // As whoever it is for checks it: with what the cluster publishes.
+    // Verify the token as its audience would, with the cluster's published keys.
     let published = sandbox.run(&["api", "/.well-known/jwks.json"]).expect(0).json();
     let keys: Vec<Key> = serde_json::from_value(published["keys"].clone()).unwrap();
     let issuer = sandbox.run(&["access", "issuer"]).expect(0).stdout.trim().to_owned();

@@ -1,4 +1,4 @@
-//! Thousands of simulated agents in one process; see `tests/src/sim_agents`.
+//! Runs thousands of simulated agents in one process. See `tests/src/sim_agents`.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use std::io::Write as _;
@@ -36,13 +36,13 @@ Commands, on standard input; HOST is a name or a number:
   quit                       says goodbye to the servers; so does the end of the input
 Every answer is one line of JSON.";
 
-/// Longest wait of `wait` and `lose`.
+/// Timeout of the `wait` and `lose` commands.
 const PATIENCE: Duration = Duration::from_secs(900);
 
 struct Options {
     fleet: FleetConfig,
     play: Option<PathBuf>,
-    /// Kept so that it is removed at the end.
+    /// Held so that the directory is removed on exit.
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -122,7 +122,7 @@ async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Standard input, line by line, from a thread of its own.
+/// Reads standard input line by line on a dedicated thread.
 fn input() -> mpsc::Receiver<String> {
     let (lines, received) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -200,5 +200,5 @@ fn millis(duration: Duration) -> u64 {
 
 fn say(value: &serde_json::Value) {
     println!("{value}");
-    let _ = std::io::stdout().flush(); // a reader that went away hears nothing anyway
+    let _ = std::io::stdout().flush(); // the reader may have closed the pipe
 }

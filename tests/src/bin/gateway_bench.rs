@@ -1,9 +1,10 @@
-//! What `scripts/bench stream` and `scripts/bench api` measure with: thousands of readers of one server's WebSocket, and
-//! requests at a fixed rate. Prints one JSON object a line; what it prints of times is as the clients saw it.
+//! The load generator for `scripts/bench stream` and `scripts/bench api`. It opens thousands of WebSocket subscriptions
+//! to one server, or sends requests at a fixed rate. It prints one JSON object per line. All times are measured at the
+//! client.
 //!
 //! ```text
-//! optimus-gateway-bench stream CONTEXT CHANNEL CLIENTS ROUNDS PATH BODY BODY   # PATH is posted one body and the other in turn
-//! optimus-gateway-bench load CONTEXT RATE SECONDS                              # what to ask for is read: one `Kind` a line
+//! optimus-gateway-bench stream CONTEXT CHANNEL CLIENTS ROUNDS PATH BODY BODY   # posts the two bodies to PATH alternately
+//! optimus-gateway-bench load CONTEXT RATE SECONDS                              # reads one `RequestKind` per line from stdin
 //! ```
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -18,9 +19,9 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
-/// Streams that open at once: a server must not be judged by a rush no real fleet makes.
+/// Maximum number of streams that open concurrently. A larger burst would not reflect a real fleet.
 const OPENING: usize = 64;
-/// Longest wait for a change to reach everybody.
+/// Timeout for a change to reach all clients.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(serde::Deserialize)]
@@ -53,7 +54,7 @@ fn client(context: &Context) -> anyhow::Result<reqwest::Client> {
     Ok(reqwest::Client::builder().tls_certs_only(ca).no_proxy().http1_only().build()?)
 }
 
-/// Arrivals of one change at all clients.
+/// Arrival times of one change at all clients.
 struct Round {
     began: Instant,
     /// Nanoseconds after `began`.
@@ -119,33 +120,34 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
         times.sort_unstable();
         let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize] as f64 / 1e9;
         println!("{}", json!({"what": "change", "answered": answered.as_secs_f64(), "p50": at(0.5), "p99": at(0.99), "last": at(1.0)}));
-        // What follows of the same change (a deployment moves on) is over by then.
+        // Let follow-up events of this change, such as deployment progress, finish.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     println!("{}", json!({"what": "done"}));
-    // The caller looks at the server's memory before it ends us.
+    // Stay connected until the caller has measured the server's memory.
     tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
     Ok(())
 }
 
-/// One kind of request: a line of the standard input.
+/// One kind of request, read from a line of standard input.
 #[derive(serde::Deserialize)]
 struct Kind {
     what: String,
     method: String,
-    /// Asked for in turn.
+    /// Request paths, used round-robin.
     paths: Vec<String>,
-    /// Sent in turn; none sends none.
+    /// Request bodies, used round-robin. If empty, requests have no body.
     #[serde(default)]
     bodies: Vec<Value>,
-    /// How many of all requests are of this kind, in proportion to the others.
+    /// The weight of this kind relative to the others.
     share: usize,
 }
 
-/// Requests begun at fixed times, whether or not those before are answered: a slow answer counts as what it is.
+/// Generates open-loop load: requests start on a fixed schedule even if earlier ones are pending, so slow responses
+/// count in full.
 async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> {
     let kinds: Vec<Kind> = std::io::stdin().lines().map(|line| anyhow::Ok(serde_json::from_str(&line?)?)).collect::<Result<_, _>>()?;
-    // Those of a kind are spread over the whole time: the n-th of `share` is due in the middle of the n-th part of it.
+    // Spread each kind evenly over the cycle: request n of `share` is due in the middle of the n-th interval.
     let mut turns: Vec<(f64, usize)> = Vec::new();
     for (kind, Kind { share, .. }) in kinds.iter().enumerate() {
         turns.extend((0..*share).map(|n| ((n as f64 + 0.5) / *share as f64, kind)));
@@ -154,7 +156,7 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
     ensure!(!turns.is_empty(), "nothing to ask for");
     let http = client(context)?;
     let began = Instant::now() + Duration::from_millis(100);
-    // In the first second connections are opened; it does not count.
+    // The first second opens the connections and is not measured.
     let (uncounted, total) = (rate as usize, (rate * (seconds + 1.0)) as usize);
     let mut tasks = tokio::task::JoinSet::new();
     let mut asked = vec![0; kinds.len()];
@@ -168,7 +170,7 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
         let url = format!("{}{}", context.url, paths[turn % paths.len()]);
         let mut request = http.request(method.parse()?, url).bearer_auth(&context.token);
         if !bodies.is_empty() {
-            // Each path gets one body after the other.
+            // Each path cycles through the bodies.
             request = request.json(&bodies[turn / paths.len() % bodies.len()]);
         }
         tasks.spawn(async move {

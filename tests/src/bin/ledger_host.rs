@@ -1,11 +1,11 @@
-//! Hosts one consensus node with a [`Ledger`] in a directory, to be killed.
+//! Runs one Raft node with a [`Ledger`] in a directory, so that crash tests can kill it.
 //!
 //! ```text
-//! optimus-test-ledger write DIR SEED [SYNCS]   writes as fast as it can; prints each acknowledgement AFTER it came
+//! optimus-test-ledger write DIR SEED [SYNCS]   writes at full speed; prints each acknowledgement AFTER it arrives
 //! optimus-test-ledger large DIR SEED           the same with large writes, so that the log file is compacted
-//! optimus-test-ledger read DIR                 opens what is there, prints it as JSON, then proves that it takes writes
+//! optimus-test-ledger read DIR                 recovers the ledger, checks that it accepts writes, prints it as JSON
 //! ```
-//! With SYNCS, every sync after the first SYNCS does nothing and says it did: a disk that lies.
+//! With SYNCS, every sync after the first SYNCS reports success without syncing. This simulates a faulty disk.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -21,9 +21,10 @@ use tokio::task::JoinSet;
 
 type Node = RaftNode<LedgerMachine>;
 
-/// Writers at a time: enough for entries that hold several writes.
+/// Number of concurrent writers: enough for log entries to batch several writes.
 const CLIENTS: u64 = 8;
-/// Longest wait for leading, and for one write: other programs may keep the disk busy for seconds, which is no reason to end.
+/// Timeout for becoming leader and for one write. It is generous because other programs may keep the disk busy for
+/// seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> anyhow::Result<()> {
@@ -39,7 +40,7 @@ fn main() -> anyhow::Result<()> {
     }
 }
 
-/// Snapshots and purges every few dozen entries, so that a cut finds them under way.
+/// Snapshots and purges every few dozen entries, so that crashes often interrupt them.
 fn tuning() -> Tuning {
     Tuning { snapshot_every: 60, keep_logs: 10, patience: PATIENCE, ..Tuning::fast() }
 }
@@ -56,7 +57,7 @@ async fn open(disk: impl Disk) -> anyhow::Result<(Node, LedgerMachine)> {
     Ok((node, seen))
 }
 
-/// Writes for ever. Now and then the node is stopped and started, so that it votes.
+/// Writes forever. The node is restarted periodically so that it also persists votes.
 async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<()> {
     let syncs = Arc::new(AtomicI64::new(syncs));
     let mut rounds = seed;
@@ -72,7 +73,7 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                     sequence += 1;
                     let (index, ()) = node.propose(Write::new(client, sequence)).await?;
-                    // One write below PIPE_BUF: a whole line or none.
+                    // A single write below PIPE_BUF is atomic, so the reader never sees a partial line.
                     let line = format!("{index} {client} {sequence}\n");
                     std::io::stdout().lock().write_all(line.as_bytes())?;
                 }
@@ -86,7 +87,7 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
     }
 }
 
-/// A snapshot that was being written when the node stopped may hold the directory a moment longer.
+/// Opens the directory, retrying while a snapshot that was in progress at shutdown still holds its lock.
 async fn open_dir(dir: &str) -> anyhow::Result<HostDisk> {
     let end = tokio::time::Instant::now() + PATIENCE;
     loop {
@@ -121,7 +122,7 @@ async fn read(dir: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A disk that stops syncing after some syncs, and does not say so.
+/// A disk that silently stops syncing after a given number of syncs.
 #[derive(Debug)]
 struct LyingDisk {
     inner: HostDisk,

@@ -1,4 +1,4 @@
-//! Plays scenarios and shows what each line did: `scenario FILE...`; see tests/scenarios/README.md.
+//! Runs scenario files and prints the effect of each line: `scenario FILE...`. See tests/scenarios/README.md.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use std::path::Path;
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// True: all passed.
+/// Runs the scenarios and returns whether all passed.
 fn play(paths: &[&String], trace: bool, quiet: bool) -> anyhow::Result<bool> {
     let mut files = vec![];
     for path in paths {

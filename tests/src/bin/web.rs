@@ -1,6 +1,6 @@
-//! A small web server to deploy, in as many broken ways as tests need: `WEB_MODE` says which.
+//! A small web server that tests deploy as a workload. `WEB_MODE` selects a failure mode.
 //!
-//! It ends at once when it is told to stop, so a request that is still under way then is one that fails.
+//! It exits immediately on a stop signal, so any request still in flight fails.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -19,12 +19,12 @@ fn main() {
         "oom" => {
             let mut held = Vec::new();
             loop {
-                held.push(vec![1u8; 1 << 20]); // written to, so it counts
+                held.push(vec![1u8; 1 << 20]); // written to, so that the pages are resident
             }
         }
         _ => {}
     }
-    // Memory it really uses, in MiB.
+    // `WEB_HOLD` is the amount of memory to keep resident, in MiB.
     let held = vec![1u8; var("WEB_HOLD").parse::<usize>().unwrap_or(0) << 20];
     std::hint::black_box(&held);
     let port = if mode == "wrong-port" { 0 } else { var("PORT").parse().expect("PORT is a port") };
@@ -40,7 +40,7 @@ fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
     let Ok(back) = stream.try_clone() else { return };
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     let Some(first) = lines.next() else { return };
-    // The head ends with an empty line.
+    // The request headers end with an empty line.
     for line in lines {
         if line.is_empty() {
             break;
@@ -48,7 +48,7 @@ fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
     }
     let health = first.contains("/healthz");
     if !health {
-        std::thread::sleep(delay); // the work a request makes
+        std::thread::sleep(delay); // simulates the work of handling a request
     }
     let bad = if health { mode == "never-ready" } else { mode == "errors" };
     let status = if bad { "503 Service Unavailable" } else { "200 OK" };

@@ -1,9 +1,9 @@
-//! The weather by itself, and a server behind the proxy on loopback.
+//! Tests of the fault model alone, and of the proxy in front of an echo server on loopback.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 
-/// Longest wait for a datagram that must come.
+/// Timeout for a datagram that must arrive.
 const SOON: Duration = Duration::from_secs(20);
 
 fn fates(seed: u64, faults: &Faults, n: usize) -> Vec<Fate> {
@@ -43,7 +43,7 @@ fn a_change_of_one_fault_does_not_shift_the_others() {
     assert_eq!(lost(lossy), lost(both));
 }
 
-/// A server that sends everything back, and a client beside it.
+/// Starts an echo server and returns its address with a client socket.
 async fn echo() -> (SocketAddr, UdpSocket) {
     let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let addr = server.local_addr().unwrap();
@@ -118,7 +118,7 @@ async fn loss_duplication_and_reordering_do_what_they_say() {
     let (sent, mut expected) = (200u32, 0);
     for n in 0..sent {
         send(&client, n).await;
-        // One after the other, so that no socket buffer overflows and every loss is the proxy's.
+        // Send one at a time, so that no socket buffer overflows and only the proxy causes loss.
         until("the datagram to arrive", || proxy.counts(Direction::ToServer).received == u64::from(n) + 1).await;
         let counts = proxy.counts(Direction::ToServer);
         expected = counts.received - counts.lost + counts.duplicated;
@@ -164,7 +164,7 @@ async fn a_server_that_was_down_is_reached_again() {
     client.connect(proxy.addr()).await.unwrap();
     send(&client, 1).await;
     until("the datagram to be taken", || proxy.counts(Direction::ToServer).received == 1).await;
-    // A new client is led to the new place.
+    // A new client is forwarded to the new address.
     proxy.redirect(server);
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     client.connect(proxy.addr()).await.unwrap();

@@ -1,10 +1,11 @@
-//! Is there one order of all operations, in agreement with real time, in which every answer makes sense?
+//! A linearizability checker: it searches for a total order of operations that respects real time and explains every
+//! response.
 //!
-//! The checker of Wing and Gong with Lowe's cache of visited configurations, one register per key: linearizability is
-//! local, so keys are judged one by one. Clients record what they asked, when they asked and when the answer came; an
-//! operation without an answer (a lost connection, a time-out) may have taken effect at any later time, or never.
+//! This is the Wing and Gong algorithm with Lowe's cache of visited configurations. Each key is one register, and since
+//! linearizability is a local property, keys are checked separately. Clients record each request with its start and end
+//! time. An operation without a response (lost connection, timeout) may take effect at any later time, or never.
 //!
-//! It never passes what it could not decide: a search beyond [`MAX_STEPS`] is an error of its own.
+//! An undecided history never passes: a search that exceeds [`MAX_STEPS`] is a separate error.
 
 mod search;
 mod shrink;
@@ -12,41 +13,42 @@ mod shrink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Most steps of one search. A history of some thousand operations by a dozen clients takes a few times its length; only a
-/// key with many operations of unknown outcome, each of them seen by a read, comes near.
+/// Step limit of one search. A history of a few thousand operations by a dozen clients takes a few times its length.
+/// Only a key with many operations of unknown outcome, each observed by a read, comes near the limit.
 pub const MAX_STEPS: u64 = 5_000_000;
 
-/// What a register holds; none before the first write.
+/// The value of a register. `None` before the first write.
 pub type Value = Option<u64>;
 
-/// What a client asked, and what it was told.
+/// A request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Set the register.
+    /// Sets the register.
     Write(u64),
-    /// The value that was answered. Ignored when the operation has no end.
+    /// A read and the value it returned. Ignored if the operation has no end.
     Read(Value),
-    /// Set the register to `new` if it holds `expected`; `done` says whether it did (ignored without an end).
+    /// Sets the register to `new` if it holds `expected`. `done` is the result, and is ignored if the operation has no
+    /// end.
     CompareAndSet { expected: Value, new: u64, done: bool },
 }
 
-/// One operation of one client. Times are of one clock for all clients, in any unit.
+/// One operation of one client. All clients share one clock, in any unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Who asked; one client asks one thing at a time.
+    /// The client. Each client has at most one operation in flight.
     pub client: u32,
     /// The register.
     pub key: String,
-    /// When it was asked.
+    /// When the request was sent.
     pub call: u64,
-    /// When the answer came; none when the outcome is unknown.
+    /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
-    /// What was asked.
+    /// The request and its response.
     pub kind: Kind,
 }
 
 impl Op {
-    /// The value this operation leaves behind if it takes effect.
+    /// The value that this operation writes if it takes effect.
     fn sets(&self) -> Option<u64> {
         match self.kind {
             Kind::Write(value) | Kind::CompareAndSet { new: value, .. } => Some(value),
@@ -58,7 +60,7 @@ impl Op {
         self.end.is_some() && matches!(self.kind, Kind::CompareAndSet { done: false, .. })
     }
 
-    /// The state after this operation in `state`, or none when its answer does not fit that state.
+    /// Applies this operation to `state`. Returns `None` if its response is inconsistent with that state.
     fn step(&self, state: Value) -> Option<Value> {
         match self.kind {
             Kind::Write(value) => Some(Some(value)),
@@ -66,7 +68,7 @@ impl Op {
             Kind::CompareAndSet { expected, new, done } => match (expected == state, self.end.is_none() || done) {
                 (true, true) => Some(Some(new)),
                 (false, false) => Some(state),
-                // Of unknown outcome: where it does not fit, it is as if it had never arrived.
+                // An operation of unknown outcome that does not fit is treated as if it never arrived.
                 (true, false) | (false, true) => None,
             },
         }
@@ -90,14 +92,14 @@ impl fmt::Display for Op {
     }
 }
 
-/// Why a history is not accepted.
+/// The reason a history is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// No order explains these operations: they are all it takes, in order of their calls.
+    /// No order explains these operations. They are a minimized counterexample, sorted by call time.
     NotLinearizable { key: String, operations: Vec<Op> },
-    /// The search was given up; nothing is proven.
+    /// The search hit its step limit, so nothing is proven.
     Undecided { key: String, operations: usize, steps: u64 },
-    /// An operation that ends before it starts: the recorder is at fault.
+    /// An operation ends before it starts, which is a bug in the recorder.
     Malformed { operation: Op },
 }
 
@@ -118,10 +120,10 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// Judges a history. Registers hold nothing before their first write.
+/// Checks a history for linearizability. Registers are empty before their first write.
 ///
 /// # Errors
-/// The first [`Violation`], by key; of a violation only the operations that it takes.
+/// Returns the first [`Violation`] in key order, reduced to the operations needed to show it.
 pub fn check(history: &[Op]) -> Result<(), Violation> {
     if let Some(operation) = history.iter().find(|op| op.end.is_some_and(|end| end < op.call)) {
         return Err(Violation::Malformed { operation: operation.clone() });
@@ -145,8 +147,8 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Leaves out what constrains nothing: reads without an answer, and changes of unknown outcome that nobody can have seen.
-/// Without the latter every time-out would double the search.
+/// Drops operations that constrain nothing: unanswered reads, and writes of unknown outcome that no client can have
+/// observed. Keeping the latter would double the search space with every timeout.
 fn relevant(mut ops: Vec<Op>) -> Vec<Op> {
     ops.retain(|op| op.end.is_some() || op.sets().is_some());
     loop {
@@ -159,10 +161,10 @@ fn relevant(mut ops: Vec<Op>) -> Vec<Op> {
     }
 }
 
-/// Which values anybody depends on.
+/// The values that some response depends on.
 struct Seen {
     values: BTreeSet<u64>,
-    /// Somebody was told that the register did *not* hold a value; any change may be the reason.
+    /// Whether a compare-and-set failed. Any write may then have been the cause.
     refusals: bool,
 }
 
@@ -176,7 +178,7 @@ impl Seen {
         Self { values: values.collect(), refusals: ops.iter().any(Op::failed_cas) }
     }
 
-    /// Whether no answer depends on `op` having taken effect: a history that can be explained with it can be without.
+    /// Whether no response depends on `op` taking effect, so that removing it cannot make a valid history invalid.
     fn unobserved(&self, op: &Op) -> bool {
         match op.sets() {
             None => true,

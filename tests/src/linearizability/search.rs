@@ -1,9 +1,9 @@
-//! The search itself, over the operations of one key.
+//! The backtracking search over the operations of one key.
 //!
-//! Calls and ends stand in one list in order of time. Walking from its head, an operation whose call comes before the first
-//! end may be the next one: it is taken out, the state moves on, and the walk begins again. An end that is reached belongs
-//! to an operation that must have happened and has not: the last choice is taken back. A set of operations done and the
-//! state they led to is tried once.
+//! Call and end events form one list in time order. Any operation whose call precedes the first end event can be
+//! linearized next: the search removes it, advances the state and restarts from the head. Reaching an end event means
+//! that an operation which must have happened has not, so the search undoes its last choice. Each pair of linearized
+//! set and resulting state is tried only once.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ pub(super) enum Outcome {
     Undecided,
 }
 
-/// The operations done, a bit each.
+/// A bit set of the operations linearized so far.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Done(Vec<u64>);
 
@@ -26,25 +26,25 @@ impl Done {
     }
 }
 
-/// Calls and ends in one doubly linked list, so that taking an operation out and putting it back costs nothing.
+/// Call and end events in a doubly linked list, so that removing and restoring an operation takes constant time.
 struct Events {
-    /// Operation, and whether this is its call.
+    /// For each event, the operation's index and whether the event is its call.
     what: Vec<(usize, bool)>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Positions of call and end of an operation.
+    /// The list positions of each operation's call and end events.
     call_at: Vec<usize>,
     end_at: Vec<Option<usize>>,
 }
 
-/// The head of the list, before every event.
+/// The sentinel before the first event.
 const HEAD: usize = 0;
-/// Beyond the last event.
+/// The sentinel after the last event.
 const NONE: usize = usize::MAX;
 
 impl Events {
     fn new(ops: &[Op]) -> Self {
-        // At the same moment calls come first: such operations are concurrent.
+        // On equal timestamps calls sort first, so that such operations count as concurrent.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(ops.len() * 2);
         for (n, op) in ops.iter().enumerate() {
             order.push((op.call, false, n));
@@ -98,7 +98,7 @@ impl Events {
     }
 }
 
-/// Looks for an order of `ops` that explains every answer, in at most `max_steps` steps.
+/// Searches for an order of `ops` that explains every response, in at most `max_steps` steps.
 pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
     let mut events = Events::new(ops);
     let mut missing = ops.iter().filter(|op| op.end.is_some()).count();
@@ -113,7 +113,7 @@ pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
         if steps > max_steps {
             return Outcome::Undecided;
         }
-        // The end of the list is reached only past operations of unknown outcome; an operation with an end stops before.
+        // `at` stays inside the list: while an operation with an end is missing, the walk stops at its end event.
         let (op, is_call) = events.what[at];
         if is_call {
             if let Some(after) = ops[op].step(state) {

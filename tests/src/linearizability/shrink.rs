@@ -1,18 +1,19 @@
-//! Makes a violation readable: the shortest history that still cannot be explained, without the operations it can do without.
+//! Shrinks a non-linearizable history to a readable counterexample: the shortest failing prefix, without the operations
+//! it does not need.
 
 use super::search::{Outcome, search};
 use super::{Op, Seen, relevant};
 
-/// Steps of one attempt; one that is not decided within them leaves the operations in.
+/// Step limit of one attempt. An undecided attempt keeps its operations.
 const STEPS: u64 = 200_000;
-/// Attempts in all.
+/// Maximum total number of attempts.
 const ATTEMPTS: usize = 4_000;
 
 fn refused(ops: &[Op]) -> bool {
     search(ops, STEPS) == Outcome::Refused
 }
 
-/// `ops` must not be linearizable, nor is what is returned. In order of calls.
+/// Shrinks `ops`, which must not be linearizable. The result is not linearizable either, and is sorted by call time.
 pub(super) fn shrink(mut ops: Vec<Op>) -> Vec<Op> {
     ops.sort_by_key(|op| op.call);
     let mut ops = shortest_prefix(ops);
@@ -28,7 +29,7 @@ pub(super) fn shrink(mut ops: Vec<Op>) -> Vec<Op> {
                 None => from = upto,
             }
         }
-        // A write can go once the reads of it are gone, so the last round is repeated while it helps.
+        // A write becomes removable once its reads are gone, so the single-operation pass below repeats while it helps.
         chunk = if chunk > 1 { chunk / 2 } else { 0 };
     }
     while attempts < ATTEMPTS {
@@ -44,7 +45,7 @@ pub(super) fn shrink(mut ops: Vec<Op>) -> Vec<Op> {
     ops
 }
 
-/// What was known at the earliest moment at which it could not be explained any more: later answers are unknown.
+/// Cuts the history at the earliest time at which it is no longer linearizable. Later responses become unknown.
 fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
     let cut = |at: u64| -> Vec<Op> {
         let called = ops.iter().filter(|op| op.call <= at).cloned();
@@ -59,8 +60,8 @@ fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
     }
 }
 
-/// The history without `from..upto`, if it is still refused. Only what nobody depends on may go: without a write that
-/// somebody read, every history is refused, and that would prove nothing.
+/// Returns the history without `from..upto` if it still fails. Only unobserved operations may be removed: dropping a
+/// write that was read would make any history fail, which proves nothing.
 fn without(ops: &[Op], from: usize, upto: usize) -> Option<Vec<Op>> {
     let fewer: Vec<Op> = ops[..from].iter().chain(&ops[upto..]).cloned().collect();
     let seen = Seen::of(&fewer);

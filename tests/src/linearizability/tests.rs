@@ -1,4 +1,4 @@
-//! Known good and known bad histories, and generated ones.
+//! Tests of the checker on known valid, known invalid and generated histories.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ fn good(history: &[Op]) {
     }
 }
 
-/// The operations a violation names.
+/// Asserts that the history is not linearizable, and returns the counterexample.
 #[track_caller]
 fn bad(history: &[Op]) -> Vec<Op> {
     match check(history) {
@@ -51,9 +51,9 @@ fn concurrent_operations_may_take_effect_in_any_order() {
         history.push(read(3, 11, 12, last));
         good(&history);
     }
-    // A read inside sees either state.
+    // A read during a write may see either value.
     good(&[write(1, 0, 1, 1), write(1, 2, 10, 2), read(2, 3, 4, 1), read(2, 5, 6, 2)]);
-    // Touching at one moment is concurrent.
+    // Operations that share a timestamp are concurrent.
     good(&[write(1, 0, 5, 1), read(2, 5, 6, None)]);
 }
 
@@ -74,7 +74,7 @@ fn a_lost_write_is_bad() {
 
 #[test]
 fn a_split_brain_is_bad() {
-    // Two leaders acknowledge, and each answers reads with its own.
+    // Two leaders acknowledge writes, and each serves reads from its own state.
     let history = [write(1, 0, 1, 1), write(2, 2, 3, 2), read(3, 4, 5, 1), read(4, 4, 5, 2), read(3, 6, 7, 1), read(4, 6, 7, 2)];
     let told = bad(&history);
     assert!(told.len() <= 3, "{told:?}");
@@ -112,7 +112,7 @@ fn compare_and_set_is_exclusive_and_its_refusal_counts() {
     good(&[write(1, 0, 1, 1), cas(1, 2, 9, 1, 2, true), cas(2, 2, 9, 1, 3, false), read(1, 10, 11, 2)]);
     assert_eq!(bad(&[write(1, 0, 1, 1), cas(1, 2, 9, 1, 2, true), cas(2, 2, 9, 1, 3, true)]).len(), 3);
     assert_eq!(bad(&[write(1, 0, 1, 1), cas(1, 2, 3, 1, 2, false)]).len(), 2);
-    // A refusal can be the only sign that a write of unknown outcome took effect.
+    // A failed compare-and-set can be the only evidence that a write of unknown outcome took effect.
     good(&[write(1, 0, 1, 1), write(2, 2, None, 5), cas(1, 3, 4, 1, 2, false)]);
     good(&[write(1, 0, 1, 1), cas(2, 2, None, 1, 5, true), cas(1, 3, 4, 1, 2, false)]);
 }
@@ -148,7 +148,7 @@ fn time_outs_that_nobody_saw_cost_nothing() {
 
 #[test]
 fn a_search_that_is_given_up_is_not_a_pass() {
-    // Forty writes of unknown outcome, all seen, and an impossible end: every subset is a configuration of its own.
+    // Forty observed writes of unknown outcome, then an impossible read: every subset is a separate configuration.
     let mut history: Vec<Op> = (0..40).map(|n| write(n as u32, 0, None, n)).collect();
     for n in 0..40 {
         history.push(read(100 + n as u32, 1, 1_000, n));
@@ -158,7 +158,7 @@ fn a_search_that_is_given_up_is_not_a_pass() {
     assert_eq!(search::search(&history, 10_000), search::Outcome::Undecided);
 }
 
-/// A step of a generated history: who, what, and how its times are spread around the moment it takes effect.
+/// One generated operation: its client, its kind, and how far its call and end lie from the moment it takes effect.
 #[derive(Clone, Debug)]
 struct Choice {
     client: u32,
@@ -178,7 +178,7 @@ fn choice() -> impl Strategy<Value = Choice> {
     })
 }
 
-/// Applies the choices one after the other, `SPACING` apart, to a real register, and gives what clients would record.
+/// Applies the choices to a real register, `SPACING` apart, and returns the history that clients would record.
 fn generate(choices: &[Choice]) -> Vec<Op> {
     const SPACING: u64 = 10;
     let mut state: Value = None;
@@ -190,7 +190,7 @@ fn generate(choices: &[Choice]) -> Vec<Op> {
         let value = n as u64;
         let call = at.saturating_sub(before).max(free[client as usize]);
         if call > at {
-            continue; // This client still waits for its answer.
+            continue; // This client is still waiting for a response.
         }
         let kind = match what {
             0..=3 => Kind::Write(value),
@@ -219,11 +219,11 @@ proptest! {
     fn property_a_read_of_a_value_long_gone_is_refused(choices in proptest::collection::vec(choice(), 20..120), pick in any::<usize>()) {
         let mut history = generate(&choices);
         let last = history.iter().map(|op| op.end.unwrap_or(op.call)).max().unwrap_or(0);
-        // Two acknowledged writes after everything, then a read of something older.
+        // Append an acknowledged write after everything else, then a read of an older value.
         let olds: Vec<u64> = history.iter().filter_map(Op::sets).collect();
         prop_assume!(!olds.is_empty());
         let old = olds[pick % olds.len()];
-        // Whatever of it is still on its way gets here first: seen by nobody, it could not show any more.
+        // Complete all pending operations first, so that none can take effect after the new write.
         history.iter_mut().for_each(|op| op.end = op.end.or(Some(last.max(op.call))));
         history.extend([write(7, last + 1, last + 2, 5_000), read(8, last + 3, last + 4, old)]);
         let told = bad(&history);
@@ -232,7 +232,7 @@ proptest! {
 
     #[test]
     fn property_what_is_told_is_bad_by_itself(choices in proptest::collection::vec(choice(), 20..80), pick in any::<usize>(), other in any::<usize>()) {
-        // A read gets the answer of another one; often that is still fine, else it must be told in a few operations.
+        // Give one read the result of another. That is often still valid; if not, the counterexample must be short.
         let mut history = generate(&choices);
         let reads: Vec<usize> = (0..history.len()).filter(|n| matches!(history[*n].kind, Kind::Read(_))).collect();
         prop_assume!(reads.len() > 1);
@@ -257,7 +257,7 @@ proptest! {
     }
 }
 
-/// The definition, without any cleverness.
+/// A brute-force check that follows the definition of linearizability.
 fn any_order(ops: &[Op], done: &mut Vec<bool>, state: Value) -> bool {
     if (0..ops.len()).all(|n| done[n] || ops[n].end.is_none()) {
         return true;

@@ -1,4 +1,4 @@
-//! What the copies do, as their agents would report it.
+//! A model of the agents: it produces the status reports for each replica's scripted behaviour.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,27 +8,27 @@ use optimus_common::reason::Exit;
 use optimus_common::{AllocId, Bytes, NodeId, Reason, Span, Timestamp};
 use optimus_core::state::Alloc;
 
-/// What a copy does once it is placed.
+/// The behaviour of a replica once it is placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Behaviour {
     Ready,
     /// Runs, but its readiness check fails.
     NotReady,
-    /// Its node still gets what it runs from.
+    /// The node is still downloading the image or artifact.
     Fetching,
-    /// Ends with this status a second after each start.
+    /// Exits with this status one second after each start.
     Ends(i32),
-    /// A stranger holds its port.
+    /// An unrelated process holds the replica's port.
     PortTaken,
     /// Cannot be started on its node.
     Broken,
-    /// Nothing is ever heard of it.
+    /// No status is ever reported.
     Silent,
-    /// Ready, but does not end when told to.
+    /// Ready, but never exits when asked to stop.
     Stubborn,
 }
 
-/// The names of the behaviours in scenarios: of several copies, of one, and what it means.
+/// The scenario keywords for behaviours: plural form, singular form, value and help text.
 pub const BEHAVIOURS: &[(&str, &str, Behaviour, &str)] = &[
     ("are-ready", "is-ready", Behaviour::Ready, "runs and is ready at once; so is every copy unless told otherwise"),
     ("are-not-ready", "is-not-ready", Behaviour::NotReady, "runs, but its readiness check fails (status 500)"),
@@ -50,7 +50,7 @@ impl Behaviour {
     }
 }
 
-/// The agents of all nodes. The most special thing said of a copy holds.
+/// The agents of all nodes. The most specific behaviour set for a replica applies.
 #[derive(Debug, Default)]
 pub struct Agents {
     seq: u64,
@@ -59,11 +59,11 @@ pub struct Agents {
     pub of_release_on: BTreeMap<(String, u64, NodeId), Behaviour>,
     /// By workload and release.
     pub of_release: BTreeMap<(String, u64), Behaviour>,
-    /// By node: whatever is placed there.
+    /// By node, for every replica placed there.
     pub of_node: BTreeMap<NodeId, Behaviour>,
-    /// Connected, but nothing is heard of their copies.
+    /// Nodes that are connected but report no statuses.
     pub mute: BTreeSet<NodeId>,
-    /// By job: how long its copies work, and how they end.
+    /// The run time and exit status of replicas, by job name.
     pub work: BTreeMap<String, (Span, i32)>,
     began: BTreeMap<AllocId, Timestamp>,
 }
@@ -80,7 +80,7 @@ impl Agents {
         said.copied().unwrap_or(Behaviour::Ready)
     }
 
-    /// The end of a job's copy that has worked long enough.
+    /// Returns the final status of a job's replica once its run time has elapsed.
     fn work_is_done(&mut self, alloc: &Alloc, now: Timestamp) -> Option<AllocStatus> {
         if !alloc.run {
             return None;
@@ -105,14 +105,15 @@ impl Agents {
         })
     }
 
-    /// What the copy's agent has to say that is new. `job`: it ends by itself.
+    /// Returns the allocation's next status, or `None` if nothing changed. `job` is true if the allocation runs to
+    /// completion.
     pub fn obey(&mut self, alloc: &Alloc, job: bool, now: Timestamp) -> Option<AllocStatus> {
         use Behaviour::*;
         if self.mute.contains(&alloc.node) {
             return None;
         }
         if job && alloc.phase().is_terminal() {
-            return None; // it ran once
+            return None; // a job runs only once
         }
         if job && let Some(end) = self.work_is_done(alloc, now) {
             return Some(end);
@@ -151,7 +152,7 @@ impl Agents {
             seq: self.seq,
             phase,
             ready,
-            // An agent whose clock is an hour ahead: nothing may hang on it.
+            // The agent's clock is an hour ahead, to prove that nothing depends on it.
             ready_since: ready.then_some(now + Span::secs(3600)),
             reason,
             restarts,

@@ -1,15 +1,17 @@
-//! Text scenarios: the control plane's decisions against a model of agents, as sentences.
+//! Text scenarios that test the control plane's decisions against a model of the agents.
 //!
-//! A scenario is a file of lines under `given`, `when` and `then`, which may repeat; `tests/scenarios/README.md` describes
-//! the language, `scenario --words` lists its sentences. A new sentence is a [`Word`] in a table of `words/`; nothing else
-//! needs to know of it. Time stands still but for `advance`, which lets everybody act once a second. After each line no node
-//! may hold more than it has and every standing rule holds; at the end the log is replayed, and once more with a snapshot
-//! after every entry, and must give the same state.
+//! A scenario is a file of steps under `given`, `when` and `then` headings, which may repeat.
+//! `tests/scenarios/README.md` describes the language, and `scenario --words` lists its steps. To add a step, add a
+//! [`StepDef`] to a table in `steps/`; nothing else needs to change.
+//!
+//! Time passes only on request: `advance` lets the leader and the agents act once per simulated second. After each
+//! line, no node may be overcommitted and every standing rule must hold. At the end the log is replayed twice, once
+//! with a snapshot after every entry, and must produce the same state.
 //!
 //! ```text
-//!   parse ── lines ──► words (which sentence is it?) ── run ──► world (state, log, clock) ── asks ──► agents (what copies do)
-//!                                                                 │
-//!                                            print (what changed, the table of a failure)
+//!   parse ── lines ──► steps (match the pattern) ── run ──► world (state, log, clock) ── polls ──► agents (replica behaviour)
+//!                                                             │
+//!                                            print (changes, state table on failure)
 //! ```
 
 mod agents;
@@ -28,32 +30,32 @@ pub use print::print;
 pub use words::{Setting, Vocabulary, Word, list as list_words};
 pub use world::World;
 
-/// What one line of a scenario did.
+/// The result of one scenario line.
 pub struct Step {
     pub line: usize,
     pub section: Option<Section>,
     pub text: String,
-    /// What is different in the state now, a line each.
+    /// The changes to the state, one per line.
     pub changes: Vec<String>,
-    /// Every command on the way, with its changes; only kept when asked for.
+    /// Every applied command with its changes. Empty unless tracing is on.
     pub trace: Vec<String>,
 }
 
-/// A scenario that ran, to its end or to the line that failed.
+/// The result of running a scenario to its end or to its first failure.
 pub struct Played {
     pub steps: Vec<Step>,
     pub failure: Option<Failure>,
-    /// The world as it was then.
+    /// The world when the run ended.
     pub world: World,
 }
 
 pub struct Failure {
-    /// Unset: it is about the whole (a replay that gave another state).
+    /// The failing line's number and text. `None` if the scenario failed as a whole, for example on replay.
     pub line: Option<(usize, String)>,
     pub error: anyhow::Error,
 }
 
-/// Runs a scenario; an error names the line.
+/// Runs a scenario. An error names the failing line.
 pub fn run(text: &str) -> anyhow::Result<()> {
     match play(text, false).failure {
         None => Ok(()),
@@ -62,7 +64,7 @@ pub fn run(text: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Runs a scenario and keeps what each line did.
+/// Runs a scenario and records the result of each line.
 pub fn play(text: &str, trace: bool) -> Played {
     let mut played = Played { steps: vec![], failure: None, world: World::new(trace) };
     if let Err(failure) = play_lines(&mut played, text) {
@@ -99,7 +101,8 @@ fn play_lines(played: &mut Played, text: &str) -> Result<(), Failure> {
     whole().map_err(|error| Failure { line: None, error })
 }
 
-/// The scenarios below a directory, in order. Those under `pending/` wait for what they need and are left out.
+/// Lists the scenario files under a directory, sorted. Skips `pending/`, which holds scenarios for features that do not
+/// exist yet.
 pub fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     const DEPTH_MAX: usize = 8;
     fn walk(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {

@@ -1,11 +1,11 @@
-//! From text to lines, and from a line to the sentence it is an instance of.
+//! Splits scenario text into lines and tokens, and matches lines against step patterns.
 
 use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, anyhow, ensure};
 
-/// The heading a line stands under.
+/// The heading that a line appears under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Section {
     Given,
@@ -34,12 +34,12 @@ impl fmt::Display for Section {
     }
 }
 
-/// The lines that say something, with their numbers, without comments.
+/// Returns the non-empty lines with their numbers, with comments removed.
 pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().enumerate().map(|(n, line)| (n + 1, without_comment(line).trim())).filter(|(_, line)| !line.is_empty())
 }
 
-/// The first comment of a file: what it is about.
+/// Returns the file's first comment, which is its title.
 pub fn title(text: &str) -> Option<&str> {
     text.lines().find_map(|line| line.trim().strip_prefix('#')).map(str::trim)
 }
@@ -56,11 +56,11 @@ fn without_comment(line: &str) -> &str {
     line
 }
 
-/// A word of a line. Quotes keep spaces together: `constraint="arch = amd64"` is one word.
+/// One token of a line. Quotes protect spaces, so `constraint="arch = amd64"` is one token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
     pub text: String,
-    /// It began with a quote.
+    /// Whether the token starts with a quote.
     pub quoted: bool,
 }
 
@@ -88,7 +88,7 @@ pub fn tokens(line: &str) -> anyhow::Result<Vec<Token>> {
     Ok(tokens)
 }
 
-/// The values of a sentence, by the names its pattern gives them.
+/// The arguments of a step, by their placeholder names in the pattern.
 #[derive(Debug, Default)]
 pub struct Args {
     values: Vec<(&'static str, String)>,
@@ -104,11 +104,11 @@ impl Args {
         let value = self.get(name)?;
         value.parse().map_err(|e| anyhow!("`{value}`: {e}"))
     }
-    /// What stands for the last part of a pattern that ends in `...`.
+    /// The tokens matched by a trailing `...` placeholder.
     pub fn rest(&self) -> &[String] {
         &self.rest
     }
-    /// The rest, which goes by `key=value`.
+    /// Parses the trailing tokens as `key=value` pairs.
     pub fn settings(&self) -> anyhow::Result<Vec<(&str, &str)>> {
         self.rest
             .iter()
@@ -117,10 +117,10 @@ impl Args {
     }
 }
 
-/// Whether a line is an instance of a pattern, and if so with which values and how many words in common.
+/// Matches a line against a pattern. Returns the number of matched literal words and the arguments.
 ///
-/// Of a pattern's words those in lower case stand for themselves, those in UPPER CASE for any word, `"TEXT"` for a quoted
-/// text, and a last one with `...` for all that is left, which may be nothing.
+/// In a pattern, lower-case words are literals, UPPER-CASE words match any token, and `"TEXT"` matches a quoted token.
+/// A last word ending in `...` matches all remaining tokens, possibly none.
 pub fn matches(pattern: &'static str, line: &[Token]) -> Option<(usize, Args)> {
     let mut args = Args::default();
     let mut literal = 0;
@@ -147,13 +147,13 @@ pub fn matches(pattern: &'static str, line: &[Token]) -> Option<(usize, Args)> {
     left.next().is_none().then_some((literal, args))
 }
 
-/// Two values that should be the same are not.
+/// A failed comparison in a check step.
 #[derive(Debug, thiserror::Error)]
 #[error("found `{found}`, expected {}`{expected}`", if *.contained { "it to say " } else { "" })]
 pub struct Mismatch {
     pub found: String,
     pub expected: String,
-    /// It is enough that `found` contains `expected`.
+    /// Whether `found` only had to contain `expected`, rather than equal it.
     pub contained: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A played scenario as people read it.
+//! Formats a scenario run as a human-readable report.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,15 +12,15 @@ use super::parse::{self, Mismatch, Section};
 use super::world::{BEGAN, World};
 use super::{Played, words};
 
-/// Most changes shown of one line; the rest are counted.
+/// Maximum number of changes shown per line. The rest are only counted.
 const CHANGES_SHOWN: usize = 40;
 
-/// Seconds since the scenario began: `+12s`.
+/// Formats the time since the scenario began, such as `+12s`.
 pub fn clock(now: Timestamp) -> String {
     format!("+{}", now.since(BEGAN))
 }
 
-/// What differs between two states, a line each. Copies first, then what holds them, then what was decided about them.
+/// Lists the differences between two states, one per line: nodes, workloads, deployments, then allocations.
 pub fn changes(before: &State, after: &State) -> Vec<String> {
     let mut lines = vec![];
     for (id, node) in &after.nodes {
@@ -97,7 +97,7 @@ fn fate(alloc: &Alloc) -> String {
     format!("{phase}{ready}{why}")
 }
 
-/// A command in a few words.
+/// Summarizes a command in a few words.
 pub fn command(command: &Command) -> String {
     match command {
         Command::Plan(Plan { place, stop, forget, .. }) => {
@@ -111,7 +111,7 @@ pub fn command(command: &Command) -> String {
     }
 }
 
-/// The state as a table: nodes, workloads and every copy.
+/// Formats the state as a table of nodes, workloads and allocations.
 pub fn table(world: &World) -> String {
     let (state, mut text) = (&world.state, String::new());
     let _ = writeln!(text, "  the state at {} (index {}):", clock(world.now), state.index);
@@ -155,7 +155,7 @@ pub fn table(world: &World) -> String {
     text
 }
 
-/// The whole run: each line with what it changed; of a failure what was expected, what was found, and the state.
+/// Formats a whole run: each line with its changes and, on failure, the expected value, the actual value and the state.
 pub fn print(name: &str, text: &str, played: &Played) -> String {
     let mut out = String::new();
     let title = parse::title(text).map_or_else(String::new, |t| format!(": {t}"));

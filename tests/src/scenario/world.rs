@@ -1,4 +1,4 @@
-//! The state with its log, a clock, the leader, and agents that do as they are told.
+//! The simulated cluster of a scenario: the state and its log, a clock, the leader and the modelled agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,43 +19,43 @@ use uuid::Uuid;
 use super::agents::Agents;
 use super::print;
 
-/// Most rounds of leader and agents until nothing changes any more. A scenario that needs more does not converge.
+/// Maximum rounds of leader and agent activity in one `settle`. A scenario that needs more does not converge.
 const ROUNDS_MAX: usize = 200;
-/// When every scenario begins.
+/// The start time of every scenario.
 pub const BEGAN: Timestamp = Timestamp(1_800_000_000_000);
 
-/// What must hold after every single command from the line on that says so.
+/// An invariant that is checked after every command, from the line that declares it onward.
 #[derive(Debug, Clone)]
 pub enum Rule {
-    /// Copies that should run, on nodes that answer.
+    /// An upper bound on the desired replicas on nodes that are up.
     NeverMore { most: usize, of: String },
-    /// Ready copies that should run, on nodes that answer.
+    /// A lower bound on the ready, desired replicas on nodes that are up.
     NeverFewer { least: usize, of: String },
 }
 
 pub struct World {
     pub state: State,
     pub now: Timestamp,
-    /// Names of the scenario. A node that was removed keeps its name here.
+    /// Node ids by scenario name. Removed nodes stay in this map.
     pub nodes: BTreeMap<String, NodeId>,
     pub specs: BTreeMap<String, WorkloadSpec>,
     pub agents: Agents,
-    /// Of the newest command of a user.
+    /// The result of the latest user command.
     pub answer: Option<Applied>,
-    /// Plans of the leader that had something in them.
+    /// The number of non-empty plans that the leader has made.
     pub decisions: usize,
-    /// When the leader wants to look again, by its last look.
+    /// The wake-up time requested by the leader's last reconcile pass.
     pub wake_at: Option<Timestamp>,
-    /// Plans that were made but not yet applied, by the name the scenario gives them.
+    /// Plans that were made but not yet applied, by scenario name.
     pub plans: BTreeMap<String, Plan>,
-    /// Nobody leads.
+    /// Whether the cluster has no leader.
     pub leader_away: bool,
     pub rules: Vec<Rule>,
-    /// The state when the newest `when` began, and since then: copies placed and told to stop, by workload.
+    /// The state at the start of the latest `when`. `placed` and `stopped` count replicas by workload since then.
     pub marked: State,
     pub placed: BTreeMap<String, usize>,
     pub stopped: BTreeMap<String, usize>,
-    /// One entry for each command since the line began; kept only when asked for.
+    /// The commands applied by the current line. Empty unless tracing is on.
     pub trace: Vec<String>,
     tracing: bool,
     restless: Restless,
@@ -65,7 +65,7 @@ pub struct World {
 }
 
 impl World {
-    /// A cluster of the newest version, without nodes.
+    /// Creates a cluster at the latest version, with no nodes.
     pub(super) fn new(tracing: bool) -> Self {
         let mut world = World {
             state: State::default(),
@@ -105,7 +105,7 @@ impl World {
         world
     }
 
-    // ---- acting ----
+    // ---- actions ----
 
     pub fn propose(&mut self, proposal: Proposal) -> Applied {
         let index = self.state.index + 1;
@@ -130,21 +130,21 @@ impl World {
         self.propose(Proposal { at: self.now, request: None, command })
     }
 
-    /// A command of a user: its answer can be asked for.
+    /// Applies a user command and keeps its result for later checks.
     pub fn ask(&mut self, command: Command) {
         self.answer = Some(self.apply(command));
     }
 
-    /// Ids are counted, so that a scenario gives the same state every time.
+    /// Returns the next id. Ids are sequential so that scenarios are deterministic.
     pub fn next_id(&mut self) -> Uuid {
         self.ids += 1;
         Uuid::from_u128(1_000_000 + self.ids)
     }
 
-    /// What the leader would propose now.
+    /// Runs a reconcile pass and returns the leader's proposal without applying it.
     pub fn think(&mut self) -> Outcome {
         let mut ids = self.ids;
-        // One clock for all here: what a leader measures is what the state says.
+        // The simulation has a single clock, so the state's timestamps match what the leader would measure.
         let is_fenced = |node: &Node| !node.up && self.now.since(node.changed_at).as_duration() >= FENCED_AFTER;
         let fenced = self.state.nodes.values().filter(|node| is_fenced(node)).map(|node| node.id).collect();
         let findings = Findings { fenced, ..Findings::default() };
@@ -158,7 +158,7 @@ impl World {
         outcome
     }
 
-    /// Proposes what the leader wants beside its plan. True: something of it took effect.
+    /// Applies the commands that the leader proposes besides its plan. Returns whether any took effect.
     fn propose_own(&mut self, commands: Vec<Command>) -> anyhow::Result<bool> {
         let mut acted = false;
         for command in commands {
@@ -173,7 +173,7 @@ impl World {
         Ok(acted)
     }
 
-    /// One look of the leader. True: it had something to do, and it took effect.
+    /// Runs a reconcile pass and applies the result. Returns whether anything changed.
     pub fn decide(&mut self) -> anyhow::Result<bool> {
         if self.leader_away {
             return Ok(false);
@@ -189,7 +189,7 @@ impl World {
         ensure!(acted || !matches!(answer, Applied::Unchanged { .. }), "a plan had no effect: {plan:?}");
         let lost = plan.place.iter().find(|p| !self.state.allocs.contains_key(&p.alloc));
         ensure!(lost.is_none(), "planned but refused when applied: {lost:?}");
-        // Proposed twice, as after a lost answer, it changes nothing more.
+        // Applying the plan again, as after a lost response, must change nothing.
         let before = self.state.digest();
         let mut again = self.state.clone();
         let index = again.index;
@@ -198,7 +198,8 @@ impl World {
         Ok(true)
     }
 
-    /// One look of the leader at the backups, and what agents that answer then do about them. True: there was something.
+    /// Runs one pass of backup scheduling, and completes the due work on nodes that are up. Returns whether there was
+    /// anything to do.
     fn back_up(&mut self) -> bool {
         if self.leader_away {
             return false;
@@ -243,7 +244,7 @@ impl World {
         BackupOutcome { point: (run.task == BackupTask::Backup).then_some(point), ..BackupOutcome::default() }
     }
 
-    /// Every agent that answers reports what changed on its node.
+    /// Makes the agent of every node that is up report its status changes. Returns whether any did.
     pub fn report(&mut self) -> bool {
         let mut any = false;
         let nodes: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
@@ -261,7 +262,7 @@ impl World {
         any
     }
 
-    /// Leader and agents in turn, until none of them has anything more to do at this time.
+    /// Alternates between the leader and the agents until neither has anything to do at the current time.
     pub fn settle(&mut self) -> anyhow::Result<()> {
         for _ in 0..ROUNDS_MAX {
             let decided = self.decide()?;
@@ -274,7 +275,7 @@ impl World {
         bail!("it does not settle within {ROUNDS_MAX} rounds")
     }
 
-    /// Second by second, each of them settled.
+    /// Advances the clock one second at a time, settling after each.
     pub fn advance(&mut self, span: Span) -> anyhow::Result<()> {
         for _ in 0..span.0 / 1000 {
             self.now = self.now + Span::secs(1);
@@ -283,7 +284,7 @@ impl World {
         Ok(())
     }
 
-    /// Another server leads: all it has is what a snapshot and the log hold.
+    /// Simulates a leader change. The new leader has only what a snapshot preserves.
     pub fn change_leader(&mut self) -> anyhow::Result<()> {
         self.state = State::from_bytes(&self.state.to_bytes()).context("the state does not survive a snapshot")?;
         self.wake_at = None;
@@ -306,7 +307,7 @@ impl World {
         }
     }
 
-    // ---- looking ----
+    // ---- queries ----
 
     pub fn node(&self, name: &str) -> anyhow::Result<NodeId> {
         self.nodes.get(name).copied().with_context(|| format!("no node {name}"))
@@ -316,12 +317,12 @@ impl World {
         self.nodes.iter().find(|(_, n)| **n == id).map_or("?", |(name, _)| name.as_str())
     }
 
-    /// The copies of a workload that should run.
+    /// The workload's allocations that should run.
     pub fn running(&self, name: &str) -> anyhow::Result<Vec<Arc<Alloc>>> {
         Ok(self.state.allocs_of(&key(name)?).filter(|a| a.run && !a.is_release_step()).cloned().collect())
     }
 
-    /// The copies of a slot (`web-0`), newest last.
+    /// The allocations of a slot such as `web-0`, newest last.
     pub fn copies_in(&self, slot: &str) -> anyhow::Result<Vec<Arc<Alloc>>> {
         let (key, index) = slot_of(slot)?;
         let mut copies: Vec<_> = self.state.allocs_in(&key, index).cloned().collect();
@@ -329,19 +330,19 @@ impl World {
         Ok(copies)
     }
 
-    /// The copy of a slot that should run; the newest if there are two.
+    /// The slot's allocation that should run, or the newest if there are two.
     pub fn copy_in(&self, slot: &str) -> anyhow::Result<Arc<Alloc>> {
         self.copies_in(slot)?.into_iter().rfind(|a| a.run).with_context(|| format!("slot {slot} has no copy that should run"))
     }
 
-    /// Copies that should run, on nodes that answer.
+    /// The allocations that should run on nodes that are up.
     fn answering(&self, name: &str) -> Vec<Arc<Alloc>> {
         let Ok(key) = key(name) else { return vec![] };
         let answers = |a: &&Arc<Alloc>| a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up);
         self.state.allocs_of(&key).filter(answers).cloned().collect()
     }
 
-    // ---- what always holds ----
+    // ---- invariants ----
 
     fn watch_rules(&mut self) {
         if self.broken.is_some() {
@@ -393,12 +394,12 @@ impl World {
     }
 }
 
-/// All workloads of a scenario are of one project and environment.
+/// Builds a workload key. All workloads of a scenario share one project and environment.
 pub fn key(name: &str) -> anyhow::Result<WorkloadKey> {
     Ok(WorkloadKey { project: Name::new("shop")?, environment: Name::new("prod")?, workload: Name::new(name)? })
 }
 
-/// `web-0`
+/// Parses a slot name such as `web-0`.
 pub fn slot_of(slot: &str) -> anyhow::Result<(WorkloadKey, u32)> {
     let (name, index) = slot.rsplit_once('-').context("a slot is written web-0")?;
     Ok((key(name)?, index.parse().context("a slot is written web-0")?))

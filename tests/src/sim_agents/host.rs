@@ -1,7 +1,7 @@
-//! One simulated host: takes desired sets and plays the script of every copy, without a process.
+//! One simulated host: it accepts desired sets and runs each replica's script without starting a process.
 //!
-//! It stands where a real agent has its manager, behind the link. No task and no timer of its own: what is due is looked
-//! at whenever the link asks for the next report. A copy costs about a hundred bytes.
+//! The host replaces the agent's manager behind the link. It has no task or timer of its own: due events are processed
+//! whenever the link requests the next report. A replica costs about a hundred bytes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
@@ -19,24 +19,24 @@ use optimus_common::reason::{Exit, Reason};
 use optimus_common::{AllocId, Span, Timestamp, WorkloadKey};
 use tokio::sync::{Notify, mpsc};
 
-/// Pause before the second start; doubles each time.
+/// Delay before the first restart. It doubles with each restart.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// A copy that does not end by itself is killed after this.
+/// Grace period after which a replica that does not exit is killed.
 const GRACE: Duration = Duration::from_secs(10);
-/// Releases whose script is remembered; all are forgotten when there are more.
+/// Maximum number of cached release scripts. The cache is cleared when it is full.
 const KNOWN_MAX: usize = 20_000;
-/// Forgotten copies told again in a full report.
+/// Maximum number of removed allocations that a full report repeats.
 const GONE_MAX: usize = ALLOCS_PER_NODE_MAX;
 
-/// A release, shared by all its copies on all hosts.
+/// A parsed release, shared by all its replicas on all hosts.
 #[derive(Debug)]
 struct Known {
     key: WorkloadKey,
     script: Script,
 }
 
-/// What all hosts of a process share, and what they did in all.
+/// The release cache and counters shared by all hosts in the process.
 #[derive(Default)]
 pub struct Shared {
     known: Mutex<HashMap<(WorkloadKey, u64), Arc<Known>>>,
@@ -66,21 +66,21 @@ impl Shared {
     }
 }
 
-/// One copy.
+/// One simulated allocation.
 struct Copy {
     known: Arc<Known>,
     index: u32,
     run: bool,
     ready: bool,
     phase: Phase,
-    /// The first is 0.
+    /// The run number, starting at 0.
     attempt: u32,
     seq: u64,
     started_at: Option<Timestamp>,
     exit: Option<Box<Exit>>,
 }
 
-/// What happens to a copy when its time has come. It counts only for the attempt it was planned for.
+/// A scheduled state change of an allocation. It applies only to the run that it was scheduled for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Up,
@@ -100,20 +100,20 @@ struct Inner {
     gone_untold: Vec<AllocId>,
 }
 
-/// The host. Clones of the `Arc` go to the link and to whoever watches.
+/// A simulated host. The link and any observers share it through an `Arc`.
 pub struct Host {
     facts: NodeFacts,
     env: Env,
     shared: Arc<Shared>,
-    /// Status numbers of this life of the agent begin here.
+    /// The first status sequence number since this agent started.
     epoch: u64,
     inner: Mutex<Inner>,
     wake: Notify,
-    /// Nothing happens, as in a process that is stopped.
+    /// While true, no events are processed, as in a stopped process.
     frozen: AtomicBool,
 }
 
-/// A copy as it is.
+/// A snapshot of one replica's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     pub id: AllocId,
@@ -124,7 +124,7 @@ pub struct Seen {
     pub started_at: Option<Timestamp>,
 }
 
-/// How many copies a host has.
+/// The replica counts of a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Count {
     pub held: usize,
@@ -165,7 +165,7 @@ impl Host {
         self.lock().copies.iter().map(seen).collect()
     }
 
-    /// Ends a running copy with an exit code, as if it had crashed. False if there is none.
+    /// Makes a running replica crash. Returns false if it is not running.
     pub fn crash(&self, alloc: AllocId) -> bool {
         let mut inner = self.lock();
         let Some(attempt) = inner.copies.get(&alloc).filter(|c| c.phase == Phase::Running).map(|c| c.attempt) else { return false };
@@ -175,7 +175,7 @@ impl Host {
         true
     }
 
-    /// Plays everything that is due. Gives when the next thing is.
+    /// Processes all due events and returns the time of the next one.
     fn play(&self, inner: &mut Inner) -> Option<Duration> {
         let now = self.env.clock.monotonic();
         while let Some(&Reverse((at, id, attempt, event))) = inner.due.peek() {
@@ -223,13 +223,13 @@ impl Host {
                 plan(script.start, copy.attempt, Event::Up);
             }
             (Event::Ended, Phase::Stopping, false) => copy.phase = Phase::Stopped,
-            _ => return, // overtaken
+            _ => return, // the event is obsolete
         }
         copy.seq += 1;
         inner.changed.insert(id);
     }
 
-    /// Makes what is held into what is wanted.
+    /// Reconciles the host's allocations with the desired set.
     fn take(&self, inner: &mut Inner, wanted: Vec<DesiredAlloc>) {
         let now = self.env.clock.monotonic();
         let ids: BTreeSet<AllocId> = wanted.iter().map(|a| a.id).collect();
@@ -259,14 +259,14 @@ impl Host {
             inner.changed.insert(alloc.id);
             let script = &copy.known.script;
             match (is_new, alloc.run) {
-                (true, false) => copy.phase = Phase::Stopped, // never started here
+                (true, false) => copy.phase = Phase::Stopped, // never started on this host
                 (true, true) if script.fail => copy.phase = Phase::Failed,
                 (true, true) => {
                     copy.phase = Phase::Starting;
                     inner.due.push(Reverse((now + script.start, alloc.id, 0, Event::Up)));
                 }
                 (false, _) if copy.phase.is_terminal() => {}
-                (false, true) => {} // a copy told to stop is never told to run again
+                (false, true) => {} // a stopped allocation is never asked to run again
                 (false, false) => {
                     (copy.phase, copy.ready) = (Phase::Stopping, false);
                     inner.due.push(Reverse((now + script.stop.unwrap_or(GRACE), alloc.id, copy.attempt, Event::Ended)));

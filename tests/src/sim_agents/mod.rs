@@ -1,7 +1,7 @@
 //! Simulated agents: thousands of nodes in one process, over real QUIC with real certificates.
 //!
-//! Each joins with a real token and speaks through the agent's own link; only what stands behind the link is played
-//! ([`host::Host`]). Hosts are cut off, frozen, killed and started again; copies do what the script in their spec says
+//! Each agent joins with a real token and uses the production link code. Only the host behind the link is simulated
+//! ([`host::Host`]). Tests can disconnect, freeze, kill and restart hosts. Replicas follow the script in their spec
 //! ([`optimus_agent::driver::script`]).
 //!
 //! ```text
@@ -31,29 +31,29 @@ use tokio_util::sync::CancellationToken;
 use host::{Count, Host, Seen};
 use socket::Cut;
 
-/// Most agents of one process.
+/// Maximum number of agents in one process.
 pub const AGENTS_MAX: usize = 20_000;
-/// Tries of one agent to join: servers refuse what comes too fast.
+/// Maximum join attempts per agent. Servers reject joins that arrive too fast.
 const JOIN_TRIES: u32 = 50;
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
-/// How often the copies of a lost host are looked for elsewhere.
+/// Interval for polling the fleet, for example for the replacements of a lost host's replicas.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What a fleet is made of.
+/// The configuration of a fleet.
 #[derive(Debug, Clone)]
 pub struct FleetConfig {
-    /// For at least as many uses as there are agents that have not joined yet.
+    /// A join token with at least one use left for each agent that has not joined yet.
     pub token: String,
     pub agents: usize,
-    /// Hosts are called `PREFIX-0` and so on.
+    /// Hosts are named `PREFIX-0`, `PREFIX-1` and so on.
     pub prefix: String,
-    /// Identities are kept below it.
+    /// The directory that holds the agents' identities.
     pub dir: PathBuf,
-    /// How many join at once.
+    /// Maximum number of concurrent joins.
     pub at_once: usize,
     pub cpu: Millicores,
     pub memory: Bytes,
-    /// Hosts carry `zone=z0` to `zone=zN` in turn; 0: none.
+    /// Number of zones. Hosts are labelled `zone=z0`, `zone=z1` and so on, round-robin. 0 means no label.
     pub zones: usize,
 }
 
@@ -77,23 +77,23 @@ impl SimAgent {
     }
 }
 
-/// The agents of this process.
+/// All simulated agents of this process.
 pub struct Fleet {
     pub agents: Vec<SimAgent>,
     pub shared: Arc<host::Shared>,
     env: Env,
 }
 
-/// How the copies of a lost host came back elsewhere, from the moment it was lost.
+/// How long it took to replace the replicas of a lost host, measured from the loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced {
     pub copies: usize,
-    /// When the first, and when the last of them ran elsewhere.
+    /// Time until the first replacement was running. `last` is the time until all were.
     pub first: Duration,
     pub last: Duration,
 }
 
-/// The fleet as a whole.
+/// Counters for the whole fleet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     pub agents: usize,
@@ -102,13 +102,13 @@ pub struct Totals {
     pub running: usize,
     pub ready: usize,
     pub starts: u64,
-    /// Desired sets taken up, and copies in them.
+    /// Number of desired sets accepted. `set_copies` is the total number of allocations in them.
     pub sets: u64,
     pub set_copies: u64,
 }
 
 impl Fleet {
-    /// Joins and starts all of them. They connect by themselves; see [`Fleet::wait_connected`].
+    /// Joins and starts all agents. They connect in the background; see [`Fleet::wait_connected`].
     pub async fn start(config: &FleetConfig, env: &Env) -> anyhow::Result<Self> {
         let FleetConfig { token, agents, prefix, dir, at_once, cpu, memory, zones } = config;
         ensure!(*agents <= AGENTS_MAX, "{agents} agents are more than {AGENTS_MAX}");
@@ -134,8 +134,8 @@ impl Fleet {
             }
             fleet.agents.push(fleet.agent(name, identity, facts));
         }
-        // Joining takes far more memory than being there: what it left behind goes back to the system.
-        // SAFETY: takes no pointers; frees only what the allocator holds unused.
+        // Joining uses far more memory than the steady state, so return the freed memory to the system.
+        // SAFETY: takes no pointers, and releases only memory that the allocator holds unused.
         unsafe { libc::malloc_trim(0) };
         for agent in &mut fleet.agents {
             agent.begin(&fleet.env);
@@ -149,12 +149,12 @@ impl Fleet {
         SimAgent { name, identity, facts, host, cut: Cut::default(), status, link: None }
     }
 
-    /// Waits until that many are connected.
+    /// Waits until at least `count` agents are connected.
     pub async fn wait_connected(&self, count: usize, patience: Duration) -> anyhow::Result<()> {
         self.wait(patience, |totals| totals.connected >= count).await
     }
 
-    /// Waits until the fleet is as `wanted`.
+    /// Waits until the fleet's totals satisfy `wanted`.
     pub async fn wait(&self, patience: Duration, wanted: impl Fn(&Totals) -> bool) -> anyhow::Result<()> {
         let end = Instant::now() + patience;
         loop {
@@ -185,24 +185,24 @@ impl Fleet {
         totals
     }
 
-    /// The number of a host by its name or number.
+    /// Finds a host's index by name or number.
     pub fn find(&self, name: &str) -> anyhow::Result<usize> {
         let by_name = self.agents.iter().position(|a| a.name == name);
         let found = by_name.or_else(|| name.parse().ok().filter(|n| *n < self.agents.len()));
         found.with_context(|| format!("no host {name}"))
     }
 
-    /// Cuts a host off: no packet gets through, either way, and its copies run on.
+    /// Drops all of a host's packets in both directions. Its replicas keep running.
     pub fn disconnect(&self, agent: usize) {
         self.agents[agent].cut.store(true, Ordering::Relaxed);
     }
 
-    /// Ends [`Fleet::disconnect`].
+    /// Undoes [`Fleet::disconnect`].
     pub fn reconnect(&self, agent: usize) {
         self.agents[agent].cut.store(false, Ordering::Relaxed);
     }
 
-    /// Freezes a host: cut off, and nothing happens on it.
+    /// Disconnects a host and pauses all activity on it.
     pub fn freeze(&self, agent: usize) {
         self.disconnect(agent);
         self.agents[agent].host.freeze(true);
@@ -213,7 +213,7 @@ impl Fleet {
         self.reconnect(agent);
     }
 
-    /// The host loses power: no farewell, and everything on it is gone.
+    /// Simulates power loss: the session ends without a goodbye, and all replicas are lost.
     pub fn kill(&mut self, agent: usize) {
         self.disconnect(agent);
         let agent = &mut self.agents[agent];
@@ -223,30 +223,30 @@ impl Fleet {
         agent.host = Arc::new(Host::new(agent.facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
     }
 
-    /// A killed host starts again, with nothing but its identity.
+    /// Restarts a host with no state except its identity.
     pub fn restart(&mut self, agent: usize) {
-        self.kill(agent); // a no-op where it is dead
+        self.kill(agent); // a no-op if it is already dead
         let agent = &mut self.agents[agent];
         agent.cut = Cut::default();
         agent.host = Arc::new(Host::new(agent.facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
         agent.begin(&self.env);
     }
 
-    /// Kills a host and waits until each of its running copies runs on another one.
+    /// Kills a host and waits until each of its running replicas runs on another host.
     pub async fn lose(&mut self, agent: usize, patience: Duration) -> anyhow::Result<Replaced> {
         let missing = self.kill_noting(agent);
         let since = Instant::now();
         self.replaced(agent, missing, since, patience).await
     }
 
-    /// Kills a host and gives the slots its running copies were in.
+    /// Kills a host and returns the slots of its running replicas.
     pub fn kill_noting(&mut self, agent: usize) -> BTreeSet<(WorkloadKey, u32)> {
         let copies = self.agents[agent].host.copies();
         self.kill(agent);
         copies.into_iter().filter(|c| c.running).map(|c| (c.key, c.index)).collect()
     }
 
-    /// Waits until each slot has a running copy on another host than `lost`. Call it at once.
+    /// Waits until each slot has a running replica on a host other than `lost`. Call this right after the kill.
     pub async fn replaced(
         &self,
         lost: usize,
@@ -275,7 +275,7 @@ impl Fleet {
         }
     }
 
-    /// Ends all sessions with a farewell.
+    /// Ends all sessions gracefully.
     pub async fn stop(&mut self) {
         let mut ending = JoinSet::new();
         for agent in &mut self.agents {
@@ -343,7 +343,7 @@ fn facts(name: &str, cpu: Millicores, memory: Bytes) -> NodeFacts {
     }
 }
 
-/// Raises the number of files this process may open to what is allowed: each agent needs a socket.
+/// Raises the soft limit on open files to the hard limit. Each agent needs a socket.
 pub fn raise_file_limit() -> std::io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: plain getrlimit(2) and setrlimit(2) on a local value.

@@ -1,4 +1,4 @@
-//! A UDP socket that can be cut off: what is sent is lost, what comes is thrown away, and nobody is told.
+//! A UDP socket that can be cut off. While cut, it silently drops all outgoing and incoming datagrams.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -11,10 +11,10 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime as _, TokioRuntime, UdpPoller};
 
-/// Whether a host's network is cut. Shared by all sockets of the host.
+/// Whether a host's network is cut. All sockets of the host share this flag.
 pub type Cut = Arc<AtomicBool>;
 
-/// An endpoint to dial from, over such a socket.
+/// Creates a QUIC client endpoint on a socket that `cut` controls.
 pub fn endpoint(cut: &Cut) -> io::Result<Endpoint> {
     let inner = TokioRuntime.wrap_udp_socket(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?)?;
     let socket = Arc::new(Severable { inner, cut: Arc::clone(cut) });
@@ -43,7 +43,7 @@ impl AsyncUdpSocket for Severable {
         loop {
             let received = self.inner.poll_recv(cx, bufs, meta);
             if received.is_ready() && self.cut.load(Ordering::Relaxed) {
-                continue; // thrown away; until there is no more
+                continue; // discard datagrams until none are left
             }
             return received;
         }
@@ -51,7 +51,7 @@ impl AsyncUdpSocket for Severable {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
-    // One datagram at a time: quinn keeps a buffer for the most that may come at once, and there are thousands of us.
+    // Disable batching: quinn sizes its buffer for the largest batch, and there are thousands of sockets.
     fn max_transmit_segments(&self) -> usize {
         1
     }

@@ -1,4 +1,4 @@
-//! What is deployed from a directory outlives the server it was uploaded to.
+//! Tests that an uploaded artifact survives the loss of the server that received it.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const PROJECT: [(&str, &str); 3] = [
     ("page.txt", "hello"),
 ];
 
-/// Waits until a server that answers says so many servers hold the only artifact there is.
+/// Waits until `server` reports that `holders` servers hold the artifact.
 async fn wait_holders(cluster: &Cluster, server: usize, digest: &str, holders: usize) {
     let (path, end) = (format!("/v1/artifacts/{digest}"), Instant::now() + PATIENCE);
     loop {
@@ -41,12 +41,12 @@ async fn an_acknowledged_upload_outlives_its_server_and_is_copied_to_a_new_one()
         std::fs::write(project.path().join(name), text).expect("a file");
     }
     let dir = project.path().display().to_string();
-    // Not in namespaces, where agents see no control groups and start nothing.
+    // Namespaces would not work here: agents see no cgroups in them and start nothing.
     let mut cluster = Cluster::behind_proxies(3, seed("artifacts")).await;
     cluster.add_agent().await;
     cluster.add_agent().await;
 
-    // Planning uploads, and returns with the acknowledgement.
+    // `plan` uploads the artifact and returns once the upload is acknowledged.
     let plan = cluster.cli(0, &["plan", &dir, "--json"]).expect(0).json();
     cluster.servers[0].kill();
     let digest = plan["spec"]["workloads"]["web"]["artifact"].as_str().expect("an artifact").to_owned();
@@ -58,8 +58,8 @@ async fn an_acknowledged_upload_outlives_its_server_and_is_copied_to_a_new_one()
         copies["items"].as_array().expect("copies").iter().filter(|c| c["ready"] == true).filter_map(|c| c["node"].as_str()).collect();
     assert_eq!(nodes.len(), 2, "the same release on two nodes: {copies}");
 
-    // It comes back without its disk, as another server, and is given all there is.
+    // The server rejoins with an empty disk as a new member, and receives all artifacts.
     cluster.wipe_server(0);
     cluster.join_server(0).await;
-    wait_holders(&cluster, 1, &digest, 4).await; // with the one that is gone and has not been removed
+    wait_holders(&cluster, 1, &digest, 4).await; // includes the dead member, which has not been removed
 }

@@ -1,4 +1,4 @@
-//! A server whose disk is full, or whose file was changed under it: it says so, ends, and loses nothing.
+//! Tests that a server with a full disk or a corrupted log reports the problem, exits and loses no data.
 
 use std::fs;
 use std::io::Write as _;
@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use crate::ONE;
 
 const ANSWER: Duration = Duration::from_secs(10);
-/// Bytes of the text that goes with each write, so that a disk fills soon.
+/// Bytes of padding per write, to fill the disk quickly.
 const BULK: usize = 200 << 10;
-/// Writes until the disk must be full.
+/// The disk must be full within this many writes.
 const WRITES_MAX: u64 = 2_000;
 
 fn start(sandbox: &mut Sandbox, data: &Path) -> usize {
@@ -54,7 +54,7 @@ async fn read(api: &ApiClient) -> u64 {
     answer.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok()).unwrap_or_else(|| panic!("{}", answer.body))
 }
 
-/// Takes all but about `leave` bytes of a file system.
+/// Fills a file system until about `leave` bytes are free.
 fn fill(dir: &Path, leave: u64) {
     let path = dir.join("ballast");
     let mut file = fs::File::create(&path).expect("a file");
@@ -77,7 +77,7 @@ async fn a_full_disk_ends_the_server_with_words_and_space_brings_everything_back
     assert!(write(&api, 1, "").await, "an empty disk takes writes");
     fill(&disk.path(), 12 << 20);
     let bulk: String = "x".repeat(BULK);
-    // A write without an answer may have met a slow disk, not a full one: it is sent again, which has one effect.
+    // A write may time out on a disk that is only slow. It is retried with the same idempotency key.
     let (mut last, mut taken) = (1, Instant::now());
     while sandbox.process(server).is_running() {
         if write(&api, last + 1, &bulk).await {
@@ -92,7 +92,7 @@ async fn a_full_disk_ends_the_server_with_words_and_space_brings_everything_back
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("no space left on the disk") && said.contains("raft.redb"), "{said}");
 
-    // With space it comes back, and everything acknowledged is there.
+    // Once space is freed, the server starts with every acknowledged write.
     fs::remove_file(disk.path().join("ballast")).expect("the ballast goes");
     let server = start(&mut sandbox, &data);
     let api = ready(&mut sandbox, server);

@@ -1,4 +1,4 @@
-//! A cluster grows and shrinks while clients write.
+//! Tests that add and remove servers while clients write.
 
 use std::time::Instant;
 
@@ -8,17 +8,17 @@ use optimus_tests::load::{Load, expect_same_state};
 
 use crate::{CLIENTS, ONE, REGISTERS, seed};
 
-/// Servers at most, and those left at the end.
+/// The peak number of servers. `FINAL_SERVERS` remain at the end.
 const MOST: usize = 5;
 const LEFT: usize = 3;
-/// Writes acknowledged between two changes.
+/// Number of acknowledged writes between two membership changes.
 const WRITES: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_one_server_to_five_and_back_to_three_no_acknowledged_write_is_lost() {
     let _one = ONE.lock().await;
     let mut cluster = Cluster::alone_in_namespaces(MOST).await;
-    // Clients and administrators ask those that stay, also before they are there.
+    // Clients use only the servers that remain at the end, even before those have joined.
     cluster.api = cluster.api.of_first(LEFT);
     let load = Load::start(&cluster.api, CLIENTS, REGISTERS, seed("growth"));
     load.wait_more(WRITES).await;
@@ -28,10 +28,10 @@ async fn from_one_server_to_five_and_back_to_three_no_acknowledged_write_is_lost
         load.wait_more(WRITES).await;
     }
     for gone in (LEFT..MOST).rev() {
-        // The hard case: who leads has to hand over before it loses its vote.
+        // Remove the leader, which is the hard case: it must transfer leadership before it loses its vote.
         let (id, end) = (cluster.server_id(gone).await.to_string(), Instant::now() + PATIENCE);
         while cluster.leader().await != gone {
-            let said = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // refused while the membership changes
+            let said = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
             assert!(Instant::now() < end, "server {gone} never leads: {}", said.all());
         }
         cluster.cli(0, &["cluster", "leave", "--server", &id]).expect(0);

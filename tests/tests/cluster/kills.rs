@@ -1,4 +1,4 @@
-//! Servers that die or freeze under load.
+//! Tests that kill or freeze servers under load.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,10 +16,11 @@ use serde_json::{Value, json};
 
 use crate::{ONE, Trial, rounds, seed};
 
-/// Where a server kills itself, of the points that it passes all the time: snapshots and purges come with ten thousand entries.
+/// The failpoints that a server passes regularly. Snapshots and purges are left out, since they take ten thousand
+/// entries.
 const POINTS: [&str; 6] = ["log.before_sync", "log.after_sync", "vote.before_sync", "vote.after_sync", "apply.before", "apply.after"];
 
-/// A server dies exactly around a flush, a vote or an apply, and is started again.
+/// Crashes a server just before or after a sync, vote or apply, and restarts it.
 async fn die_at_a_point(cluster: &mut Cluster, dice: &mut Dice) {
     let (victim, point) = (dice.below(3) as usize, dice.pick(&POINTS));
     let votes = point.starts_with("vote.");
@@ -30,7 +31,7 @@ async fn die_at_a_point(cluster: &mut Cluster, dice: &mut Dice) {
     cluster.start_server(victim);
     let mut down = vec![victim];
     if votes {
-        // The two that are left need each other's vote.
+        // Kill the leader, so that the remaining two servers need each other's vote.
         let leader = cluster.leader().await;
         cluster.servers[leader].kill();
         down.push(leader);
@@ -62,21 +63,21 @@ async fn kills_of_any_and_of_all_servers_lose_no_acknowledged_write() {
         };
         println!("round {round}: kill -9 of {victims:?}");
         victims.iter().for_each(|n| cluster.servers[*n].kill());
-        // Sometimes the others go on for a while, sometimes it is back before they notice.
+        // Vary the outage: sometimes the others carry on, and sometimes the victim returns before they notice.
         tokio::time::sleep(Duration::from_millis(dice.below(1500))).await;
         victims.iter().for_each(|n| cluster.start_server(*n));
         trial.load.wait_more(10).await;
     }
     let (history, _) = trial.judge(&cluster).await;
     assert!(history.acknowledged() > 100, "only {} writes", history.acknowledged());
-    cluster.wait_nodes_up(2).await; // agents come back by themselves
+    cluster.wait_nodes_up(2).await; // agents reconnect automatically
 }
 
 fn deployment(answer: &Answer) -> String {
     answer.body["deployments"][0]["id"].as_str().unwrap_or_else(|| panic!("no deployment in {}", answer.body)).to_owned()
 }
 
-/// Sends a deploy to a server until it is answered, and gives the deployment of the answer.
+/// Retries a deploy on one server until it succeeds, and returns the deployment id.
 async fn deployed(api: &ApiClient, server: usize, key: &str, body: &Value) -> String {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -104,7 +105,7 @@ async fn a_post_repeated_across_a_kill_has_one_effect_and_the_same_answer() {
             let (api, key, body) = (api.clone(), key.clone(), body.clone());
             async move { api.post(victim, "/v1/deploy", &key, &body, Duration::from_secs(10)).await }
         });
-        // Before it has taken the request, while it works on it, or when it has answered.
+        // The kill lands before, during or after the handling of the request.
         tokio::time::sleep(Duration::from_millis(dice.below(20))).await;
         cluster.servers[victim].kill();
         let first = first.await.expect("a request does not panic").ok().filter(Answer::is_success);
@@ -132,7 +133,7 @@ async fn a_leader_that_freezes_and_goes_on_answers_nothing_old() {
         let leader = cluster.leader().await;
         println!("round {round}: server {leader} freezes");
         cluster.servers[leader].pause();
-        // The others elect and write on; then the old one wakes up and still believes that it leads.
+        // The others elect a new leader and keep writing. The old one then resumes, still believing that it leads.
         trial.load.wait_more(20 + dice.below(40)).await;
         cluster.servers[leader].resume();
         trial.load.wait_more(20).await;
@@ -162,21 +163,22 @@ async fn a_dead_server_is_told_of_once_and_so_is_its_return() {
     }
 }
 
-/// Writes after which leaders go on ending in a fresh cluster: one keeps the answers to 25,000 of one user, and then takes no more.
+/// Writes after which the measurement moves to a fresh cluster. A cluster keeps 25,000 idempotency records per user,
+/// and then rejects further writes.
 const WRITES_OF_CLUSTER: u64 = 15_000;
-/// Agents that watch it.
+/// Number of agents connected during the measurement.
 const AGENTS: usize = 2;
-/// Says how many deaths of leaders are wanted.
+/// The environment variable that sets the number of leader kills.
 const TRIALS: &str = "OPTIMUS_GAP_TRIALS";
 
-/// What it costs when a leader ends: times without an acknowledged write, and how long a killed server is missed.
+/// Failover measurements: gaps between acknowledged writes, and the recovery time of killed servers.
 #[derive(Default)]
 struct Costs {
-    /// While nothing happened. No less can be measured.
+    /// Gaps without any fault. This is the noise floor.
     quiet: Vec<Duration>,
     deaths: Vec<Duration>,
     hand_overs: Vec<Duration>,
-    /// From the start of a killed server until it answered reads and all were heard again.
+    /// Time from restarting a killed server until it serves reads and all voters are alive.
     returns: Vec<Duration>,
 }
 
@@ -197,9 +199,11 @@ impl Costs {
     }
 }
 
-/// Kills the leader `most` times, or until the cluster has had its writes: each time all servers are there, have caught up, and clients
-/// write. Then as many leaders hand over. No agent loses its lease by any of it: judged where a measurement was asked for, as beside
-/// other tests one may be silent for so long by itself. What moves agents in time has tests of its own (`link/moving.rs`).
+/// Kills the leader `most` times, or until the cluster reaches its write limit. Before each kill, all servers are up to
+/// date and clients are writing. Then transfers leadership the same number of times.
+///
+/// No agent may lose its lease. This is asserted only in explicit measurement runs, because an agent can stall that
+/// long anyway when other tests share the machine. `link/failover.rs` tests agent failover itself.
 async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut Costs) {
     let trial = Trial::start(cluster, seed).await;
     let load = &trial.load;
@@ -208,7 +212,7 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
     while deaths.len() < most && load.acknowledged() < WRITES_OF_CLUSTER {
         let before = load.now();
         load.wait_more(20).await;
-        // Asked last, so that it is still the one that leads.
+        // Query the leader last, so that the result is still current.
         let leader = cluster.leader().await;
         let at = load.now();
         cluster.servers[leader].kill();
@@ -223,7 +227,8 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
         costs.returns.push(started.elapsed());
     }
     let is_measured = std::env::var_os(TRIALS).is_some();
-    // Who leads for less than a lease finds no agent's over: one has to lead long enough to notice whom the deaths have cost it.
+    // A leader expires no lease until it has led for a full lease period, so let one lead long enough to notice any
+    // loss.
     while is_measured && died.elapsed() < LEASE * 3 / 2 {
         load.wait_more(1).await;
     }
@@ -249,10 +254,11 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
     cluster.wait_nodes_up(AGENTS).await;
 }
 
-/// What clients and agents notice when a leader dies or hands over. Times are printed, not judged: this machine is shared.
+/// Measures the impact of leader failure and leadership transfer on clients and agents. Times are printed rather than
+/// asserted, because the machine is shared.
 ///
-/// Most of a trial is the start of the killed server, which applies up to ten thousand entries anew. For many trials take the binaries
-/// that ship, which are faster at it: `OPTIMUS_BIN`. `OPTIMUS_GAP_SERVERS=5` measures a cluster of five.
+/// Most of a trial is the restart of the killed server, which reapplies up to ten thousand entries. For many trials,
+/// use the faster release binaries through `OPTIMUS_BIN`. `OPTIMUS_GAP_SERVERS=5` measures a cluster of five.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gap_after_a_leaders_death_is_measured() {
     let _one = ONE.lock().await;
@@ -270,7 +276,7 @@ async fn the_gap_after_a_leaders_death_is_measured() {
             break cluster;
         }
     };
-    // A server that was wiped comes back under a new id and gets everything.
+    // A wiped server rejoins under a new id and receives the full state.
     let started = Instant::now();
     cluster.servers[2].kill();
     cluster.wipe_server(2);

@@ -1,7 +1,8 @@
-//! A real cluster: server and agent processes, killed, frozen, cut off and lied to about the time, while clients write.
+//! Fault-injection tests on a real cluster. Server and agent processes are killed, frozen, partitioned and given wrong
+//! clocks while clients write.
 //!
-//! After each run what the clients saw is explained by one order of writes, the event streams of all servers fit together,
-//! and all servers show the same state. Each test prints its seed. Longer: `OPTIMUS_CLUSTER_ROUNDS=200`.
+//! After each run, the client history must be linearizable, the event streams of all servers must be consistent, and
+//! all servers must have the same state. Each test prints its seed. For a longer run, set `OPTIMUS_CLUSTER_ROUNDS=200`.
 
 mod artifacts;
 mod disk;
@@ -20,26 +21,26 @@ use optimus_tests::dice::{number_from_env, seed_from_env};
 use optimus_tests::event_stream::{self, Stream};
 use optimus_tests::load::{History, Listeners, Load, expect_same_state};
 
-/// Clients and registers of a load: enough that every register is always contended.
+/// Numbers of clients and registers, chosen so that every register is always contended.
 const CLIENTS: u32 = 10;
 const REGISTERS: u64 = 3;
 
-/// One cluster at a time: they share two cores in CI.
+/// Allows only one cluster at a time, because CI has two cores.
 static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// What a test runs, longer on demand.
+/// The number of rounds to run. The environment variable `name` overrides the default.
 fn rounds(name: &str, otherwise: u64) -> u64 {
     number_from_env(name, otherwise)
 }
 
-/// The seed of a test, printed.
+/// Picks and prints the seed of a test.
 fn seed(test: &str) -> u64 {
     let seed = seed_from_env("OPTIMUS_CLUSTER_SEED");
     println!("{test}: OPTIMUS_CLUSTER_SEED={seed}");
     seed
 }
 
-/// A cluster under load.
+/// Client load and event listeners running against a cluster.
 struct Trial {
     began: std::time::Instant,
     load: Load,
@@ -57,7 +58,8 @@ impl Trial {
         trial
     }
 
-    /// Ends the load and judges everything that was seen; gives it for further questions.
+    /// Stops the load, checks the history, states and event streams, and returns the history and streams for further
+    /// checks.
     async fn judge(self, cluster: &Cluster) -> (History, Vec<Stream>) {
         cluster.wait_voters(cluster.servers.len()).await;
         let history = self.load.stop().await;

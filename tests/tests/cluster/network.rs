@@ -1,4 +1,4 @@
-//! The network of namespaces does what the other tests believe it does.
+//! Tests of the namespace network itself, which the other cluster tests rely on.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use optimus_tests::netns::{Network, sweep};
 
-/// Whether `from` gets an answer from `to` to one of some pings.
+/// Whether `from` gets a reply from `to` within a few tries.
 fn reaches(network: &Network, from: usize, to: usize) -> bool {
     let mut ping = network.command(from, Path::new("python3"));
-    // A datagram there and back; `ping` is not on every machine.
+    // Use a UDP echo, because `ping` is not installed everywhere.
     let code = "import socket,sys
 s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.settimeout(0.2)
 for _ in range(5):
@@ -50,14 +50,14 @@ fn hosts_reach_each_other_and_cuts_are_one_way_or_both() {
     let network = Network::new(3).expect("network namespaces");
     let _echoes: Vec<Echo> = (0..3).map(|host| Echo::start(&network, host)).collect();
     assert!(reaches(&network, 0, 1) && reaches(&network, 1, 0) && reaches(&network, 2, 0));
-    // An answer needs both ways, so a one-way cut shows in both; whether it is one-way shows in what arrives.
+    // A round trip needs both directions, so a one-way cut breaks both. `arrives` shows that the cut is one-way.
     network.cut(0, 1).expect("a rule");
     assert!(!reaches(&network, 0, 1) && !reaches(&network, 1, 0) && reaches(&network, 0, 2) && reaches(&network, 2, 1));
     assert!(arrives(&network, 1, 0) && !arrives(&network, 0, 1), "only one way is cut");
     network.heal().expect("rules");
     network.isolate(2).expect("rules");
     assert!(reaches(&network, 0, 1) && !reaches(&network, 0, 2) && !reaches(&network, 2, 1));
-    // This process reaches every host all the time.
+    // This process can always reach every host.
     let own = std::net::UdpSocket::bind(SocketAddr::new(network.client().into(), 0)).expect("a socket in the network");
     own.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
     own.send_to(b"x", SocketAddr::new(network.address(2).into(), 7)).expect("sent");
@@ -69,7 +69,7 @@ fn hosts_reach_each_other_and_cuts_are_one_way_or_both() {
     assert!(reaches(&network, 0, 1));
 }
 
-/// Whether a datagram of `from` is received at `to`, whatever becomes of an answer.
+/// Whether a datagram from `from` arrives at `to`, regardless of the return path.
 fn arrives(network: &Network, from: usize, to: usize) -> bool {
     let code = "import socket
 s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.bind(('0.0.0.0',9)); print('ready',flush=True)
@@ -82,7 +82,7 @@ s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)
 for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
     let sent = network.command(from, Path::new("python3")).args(["-c", send, &network.address(to).to_string()]).status();
     assert!(sent.expect("python3 runs").success());
-    // Its time begins when all is sent, however long the sender took to start.
+    // Start the timeout after sending, so that the sender's startup time does not count.
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
         if let Some(status) = receiver.try_wait().expect("a child") {
@@ -96,7 +96,7 @@ for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
 
 #[test]
 fn what_a_dead_process_left_is_swept() {
-    // The id of a process that has ended.
+    // Get the pid of a process that has exited.
     let mut child = std::process::Command::new("true").spawn().expect("a process");
     let pid = child.id();
     child.wait().expect("its end");

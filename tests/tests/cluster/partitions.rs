@@ -1,4 +1,4 @@
-//! Servers that do not see each other, or only one way, while clients see all of them.
+//! Tests of full and one-way partitions between servers, while clients can reach all of them.
 
 use optimus_tests::cluster::Cluster;
 use optimus_tests::dice::Dice;
@@ -24,7 +24,7 @@ async fn a_leader_cut_off_either_way_never_answers_alone() {
             _ => network.deafen(victim).map(|()| "hears nobody"),
         };
         println!("round {round}: server {victim} (leader {leader}) {}", how.expect("rules"));
-        // The majority goes on; clients that ask the one cut off are refused and ask others.
+        // The majority continues. The partitioned server rejects clients, which then try the others.
         trial.load.wait_more(20 + dice.below(40)).await;
         network.heal().expect("rules");
         trial.load.wait_more(10).await;
@@ -46,10 +46,10 @@ async fn one_datagram_in_twenty_lost_costs_time_only() {
     assert_eq!(cluster.nodes_up().await, Some(1), "the agent kept its lease");
 }
 
-/// Times a server is cut off to have it read from an old state.
+/// Number of times a server is partitioned to provoke stale reads.
 const ROUNDS: usize = 5;
 
-/// The proof that the tests above can fail: reads that may be old, beside a server that is cut off, are found out.
+/// Proves that the tests above can fail: the checker detects stale reads from a partitioned server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_reads_of_a_server_cut_off_are_found_out() {
     let _one = ONE.lock().await;
@@ -57,7 +57,7 @@ async fn stale_reads_of_a_server_cut_off_are_found_out() {
     let cluster = Cluster::in_namespaces(3, 0).await;
     let load = Load::start_stale(&cluster.api, CLIENTS, REGISTERS, seed);
     load.wait_more(20).await;
-    // A server cut off answers them for two seconds at most, and for less if it has not heard of the leader for a while.
+    // A partitioned server serves stale reads for at most two seconds after it last heard from the leader.
     for _ in 0..ROUNDS {
         let follower = (cluster.leader().await + 1) % 3;
         cluster.network().isolate(follower).expect("rules");

@@ -1,4 +1,5 @@
-//! A cluster that has lost its majority says what it knows and who is missing, and comes back from one server's disk.
+//! Tests that a cluster without quorum shows its last known state and the missing servers, and can be recovered from
+//! one server's disk.
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ async fn without_a_quorum_a_person_sees_what_is_known_and_one_server_brings_all_
     cluster.add_agent().await;
     let project = tempfile::tempdir().expect("a directory");
     std::fs::write(project.path().join("optimus.toml"), "name = \"sleeper\"\nrun = \"sleep 1000\"\n").expect("a project file");
-    // A namespace has no cgroups, so its copy never starts; what is asked for is all that counts here.
+    // The replica never starts, because a namespace has no cgroups. Only the desired state matters here.
     cluster.cli(0, &["deploy", "--no-wait", &project.path().display().to_string()]).expect(0);
     let data = cluster.servers[0].data().display().to_string();
 
-    // With one of three away the rest goes on, and its store alone is no reason to start over.
+    // With one of three servers down there is still a quorum, so recovery from its store is refused.
     cluster.servers[0].stop();
     let refused = cluster.cli(0, &["cluster", "recover", "--data-dir", &data, "--yes"]);
     assert!(refused.code != 0 && refused.stderr.contains("majority"), "{}", refused.all());
@@ -41,7 +42,8 @@ async fn without_a_quorum_a_person_sees_what_is_known_and_one_server_brings_all_
     assert!(said.stderr.contains("no quorum: 1 of 3") && said.stderr.contains("optimus cluster recover"), "{}", said.all());
     let seen = cluster.cli(0, &["cluster", "--json"]).expect(0).json();
     assert_eq!(seen["leader"], json!(null), "{seen}");
-    // That was root on the server's host. Elsewhere nobody is served from a state that may be old, whatever they hold.
+    // Those commands ran as root on the server's host. Remote clients never get possibly stale state, whatever their
+    // credentials.
     let started = std::time::Instant::now();
     while cluster.api.get(0, "/v1/cluster", ANSWER).await.expect("an answer").status != 503 {
         assert!(started.elapsed() < ANSWER, "still served from an old state");
@@ -58,5 +60,5 @@ async fn without_a_quorum_a_person_sees_what_is_known_and_one_server_brings_all_
         cluster.join_server(again).await;
         cluster.wait_voters(again + 1).await;
     }
-    cluster.wait_nodes_up(1).await; // its agent comes back by itself
+    cluster.wait_nodes_up(1).await; // the agent reconnects automatically
 }

@@ -1,4 +1,4 @@
-//! An agent is connected to one server; every server passes on what is asked of it.
+//! Tests that every server relays requests to an agent, which is connected to only one of them.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use optimus_tests::harness::{PATIENCE, wait_for};
 use crate::{ONE, seed};
 
 const ANSWER: Duration = Duration::from_secs(20);
-/// How often a copied host may ask the wrong server first.
+/// Maximum number of times the cloned host is started in order to reach the intended server.
 const STARTS_MAX: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,7 +29,7 @@ async fn logs_and_figures_are_had_from_every_server() {
         let inside = cluster.cli(server, &["exec", "talker", "--", "echo", "from inside"]).expect(0);
         assert_eq!(inside.stdout, "from inside\n", "server {server}");
     }
-    // Whoever is asked, all nodes are in the answer.
+    // Every server's response covers all nodes.
     for server in 0..3 {
         let began = Instant::now();
         loop {
@@ -40,7 +40,7 @@ async fn logs_and_figures_are_had_from_every_server() {
             assert!(began.elapsed() < PATIENCE, "server {server} does not know what the copy uses: {top}");
         }
     }
-    // And each adds up the same from then on.
+    // Every server also aggregates the usage metrics.
     for server in 0..3 {
         let began = Instant::now();
         loop {
@@ -65,7 +65,7 @@ async fn logs_and_figures_are_had_from_every_server() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
-    // Wherever the agent goes when its server dies, the others find it.
+    // If the agent's server dies, the other servers find the agent wherever it reconnects.
     let began = Instant::now();
     cluster.servers[0].kill();
     for server in 1..3 {
@@ -78,7 +78,7 @@ async fn logs_and_figures_are_had_from_every_server() {
     cluster.cli(1, &["rm", "talker", "--yes"]).expect(0);
 }
 
-/// The server an agent has its session with, as it last said.
+/// The server that an agent is connected to, according to its log.
 fn server_of(cluster: &Cluster, agent: usize) -> Option<usize> {
     let said = cluster.agents[agent].output();
     let last = said.lines().rev().find(|line| line.contains("connected to the control plane"))?;
@@ -97,7 +97,7 @@ async fn a_copied_host_is_refused_by_a_server_that_has_to_ask_the_others_for_the
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    // Both try the servers in one order, so the first host has to be away from the one that comes first.
+    // Both hosts try the servers in the same order, so move the original away from the first server.
     let identity = || AgentIdentity::open(&cluster.agents[0].data()).expect("an identity").expect("it has joined");
     until("the agent knows all servers", &|| identity().learned.len() == 3).await;
     let order = identity().order();
@@ -109,7 +109,8 @@ async fn a_copied_host_is_refused_by_a_server_that_has_to_ask_the_others_for_the
     cluster.wait_ready(preferred).await;
 
     cluster.copy_agent(0);
-    // A server that does not answer in time is passed over, and the next one has the first host itself: then the copy starts again.
+    // The clone skips a slow server and may reach the one that holds the original's session. In that case, restart the
+    // clone.
     let refusals = |cluster: &Cluster| cluster.agents[1].output().matches("OPT-1205").count();
     let mut before = 0;
     for _ in 0..STARTS_MAX {

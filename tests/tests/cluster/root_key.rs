@@ -1,4 +1,4 @@
-//! The root key is replaced under everybody's eyes: all servers have the new one, and nothing else is different.
+//! Tests root key rotation on a running cluster: all servers get the new key, and nothing else changes.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ async fn rotate(cluster: &Cluster, server: usize, key: &str) -> Answer {
     cluster.api.post(server, "/v1/cluster:rotate-root-key", key, &json!({}), ANSWER).await.expect("an answer")
 }
 
-/// The content of one of the key files of each server.
+/// Reads the given key file on every server.
 fn keys(cluster: &Cluster, file: &str) -> Vec<Option<String>> {
     cluster.servers.iter().map(|s| std::fs::read_to_string(s.data().join(file)).ok()).collect()
 }
@@ -53,7 +53,7 @@ async fn the_root_key_is_replaced_on_all_servers_or_on_none() {
     let again = rotate(&cluster, 1, "with-all").await;
     assert_eq!((again.status, keys(&cluster, "root.key")), (200, new.clone()), "the same request has one effect");
 
-    // All start again from their disks, let a node in and another server, which gets the new key.
+    // Restart all servers from disk, then join a node and a server. The new server must get the new key.
     for n in 0..3 {
         cluster.servers[n].kill();
     }

@@ -1,4 +1,4 @@
-//! A reader of `/v1/stream` whose server dies goes on at another one.
+//! Tests that a `/v1/stream` client resumes on another server when its server dies.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use crate::{ONE, seed};
 
 const ANSWER: Duration = Duration::from_secs(20);
-/// Servers killed one after the other under the reader.
+/// Number of times the client's server is killed.
 const DEATHS: usize = 3;
 
-/// Follows events by way of `server` from `since` on, until it breaks or has seen `upto`.
+/// Reads events from `server`, starting at `since`, until the stream breaks or reaches `upto`.
 async fn follow(access: &StreamAccess, server: std::net::SocketAddr, since: &mut u64, upto: u64, seen: &mut Vec<String>) {
     let Ok(mut stream) = access.open(server).await else { return };
     let since_now = json!({"epoch": epoch_of(*since), "seq": *since});
@@ -47,7 +47,7 @@ async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
         let address = cluster.api.address(server);
         let writer = cluster.api.clone();
         let (from, next) = ((server + 1) % 3, (server + 2) % 3);
-        // Events come while the reader's server dies; they are made by way of another one.
+        // Generate events through another server while the client's server is killed.
         let write = async {
             for n in 0..30 {
                 let body = json!({"ttl": "1h", "uses": 1});
@@ -68,7 +68,7 @@ async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
         cluster.wait_ready(server).await;
         cluster.wait_voters(3).await;
     }
-    // What the state itself says happened.
+    // Compare with the events recorded in the state.
     let mut kept = Vec::new();
     let mut page = String::new();
     loop {

@@ -1,4 +1,4 @@
-//! Bad weather between servers: a proxy before each, by a seed; and clocks that jump.
+//! Tests with seeded network faults between servers, injected by a proxy in front of each, and with clock jumps.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use optimus_tests::harness::PATIENCE;
 
 use crate::{ONE, Trial, rounds, seed};
 
-/// Further rounds until every server has had its share of the weather: a light wind spares all of a hundred datagrams.
+/// Extra rounds allowed until every server has seen every kind of fault. A low fault rate can miss a hundred datagrams
+/// in a row.
 const MORE_ROUNDS: u64 = 30;
 
 fn weather(dice: &mut Dice) -> Faults {
@@ -53,7 +54,7 @@ async fn delay_duplication_reordering_and_one_way_silence_are_survived() {
     trial.judge(&cluster).await;
 }
 
-/// Servers on two continents: farther apart than half an election timeout as it is within a site.
+/// Simulates servers on two continents: the round trip exceeds half the election timeout used within a site.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_a_fifth_of_a_second_apart_elect_and_write() {
     let _one = ONE.lock().await;
@@ -66,7 +67,7 @@ async fn servers_a_fifth_of_a_second_apart_elect_and_write() {
     }
     let trial = Trial::start(&cluster, seed).await;
     trial.load.wait_more(10).await;
-    // Now without the one that led, whose answers the others have had so far.
+    // Cut off the leader, the only server whose latency the others have observed so far.
     let leader = cluster.leader().await;
     cluster.proxies()[leader].set(Direction::ToServer, Faults::blackhole());
     cluster.proxies()[leader].set(Direction::FromServer, Faults::blackhole());
@@ -75,7 +76,7 @@ async fn servers_a_fifth_of_a_second_apart_elect_and_write() {
     trial.judge(&cluster).await;
 }
 
-/// Where Debian puts the library that fakes the wall clock.
+/// Debian's paths of libfaketime, which fakes the wall clock.
 const FAKETIME: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1", "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,7 +95,7 @@ async fn clocks_that_jump_lose_nothing() {
             set("LD_PRELOAD", (*library).to_owned()),
             set("FAKETIME_TIMESTAMP_FILE", offset(n).display().to_string()),
             set("FAKETIME_NO_CACHE", "1".to_owned()),
-            // A real clock that is set leaves the monotonic one alone.
+            // Setting a real clock does not affect the monotonic clock.
             set("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
             set("DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
@@ -107,12 +108,12 @@ async fn clocks_that_jump_lose_nothing() {
         let server = if round % 2 == 0 { cluster.leader().await } else { dice.below(3) as usize };
         let jump = dice.pick(&["+3600s", "-3600s", "+86400s", "-86400s", "+20s", "+0s"]);
         println!("round {round}: the clock of server {server} jumps to {jump}");
-        // Renamed into place: half a number would be another time.
+        // Replace the file atomically, since a partly written number would be a different offset.
         let beside = dir.path().join("beside");
         std::fs::write(&beside, jump).and_then(|()| std::fs::rename(&beside, offset(server))).expect("a file");
         trial.load.wait_more(30).await;
         let meant: i64 = jump.trim_end_matches('s').parse().expect("seconds");
-        // What the server itself takes for now, in its log: it notices a jump, but not at once.
+        // Check the jump against the server's log timestamps, which follow it after a short delay.
         let end = Instant::now() + PATIENCE;
         loop {
             let said = cluster.servers[server].output();

@@ -1,4 +1,4 @@
-//! Peers that do not belong, and bytes that are no protocol. The server refuses, says why, and goes on.
+//! Tests with unauthorized peers and malformed input. The server must reject them with a reason and keep working.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use rustls_pki_types::CertificateDer;
 
 use crate::support::*;
 
-/// A client that plays an agent badly.
+/// A client that impersonates an agent and misbehaves.
 struct Rogue {
     endpoint: Endpoint,
     address: SocketAddr,
     test: TestEnv,
 }
 
-/// A certificate, its key, and the CA its holder trusts.
+/// A certificate, its key, and the CA that its holder trusts.
 struct Papers {
     ca: Vec<u8>,
     certificate: Vec<u8>,
@@ -48,13 +48,13 @@ impl Rogue {
         self.dial(config).await
     }
 
-    /// Without any certificate.
+    /// Connects without a client certificate.
     async fn bare(&self, server: &Server, alpn: &[u8]) -> Result<Connection, ConnectionError> {
         self.dial(tls::pinned_client(server.identity.ca_fingerprint(), alpn, &self.test.env.clock).unwrap()).await
     }
 }
 
-/// What the server says to a first message, in the words of its refusal or its close.
+/// Sends a first message and returns the server's reply, rejection or close reason as text.
 async fn first_words(connection: Result<Connection, ConnectionError>, first: impl Into<Message>) -> String {
     let connection = match connection {
         Ok(connection) => connection,
@@ -63,7 +63,7 @@ async fn first_words(connection: Result<Connection, ConnectionError>, first: imp
     let answer = async {
         let (send, receive) = connection.open_bi().await.map_err(|e| transport::explain(&e))?;
         let mut writer = FrameWriter::new(send);
-        let _ = writer.send(first).await; // may be closed already: the answer says why
+        let _ = writer.send(first).await; // the connection may already be closed; the read below gives the reason
         match FrameReader::new(receive, 1 << 20).next().await {
             Ok(Some(Message::Refused(Refused { code, message }))) => Ok(format!("{code} {message}")),
             Ok(other) => Ok(format!("{other:?}")),
@@ -79,7 +79,7 @@ fn hello(node: NodeId) -> Hello {
     Hello { versions: PROTOCOL, node, generation: 0, facts: Blob::of(&NodeFacts { ports: (1, 2), ..NodeFacts::default() }) }
 }
 
-/// A node on record, and its papers.
+/// Registers a node in the state and returns its credentials.
 fn admit(server: &Server, test: &TestEnv) -> (NodeId, Papers) {
     let (node, key) = (NodeId(test.env.new_id()), Key::generate().unwrap());
     let papers = papers(&server.identity, node, key);
@@ -120,12 +120,12 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
     let (node, good) = admit(&a, &test);
     let rogue = Rogue::new(&a, &test);
-    // Its certificate is B's, for the very node id; it trusts A.
+    // The certificate is issued by B for the same node id, and the client trusts A.
     let mut forged = papers(&b.identity, node, Key::generate().unwrap());
     forged.ca = a.identity.ca_der().to_vec();
     let words = first_words(rogue.with(&forged).await, hello(node)).await;
     assert!(words.contains("refused the handshake"), "{words}");
-    // A CA that calls itself A's, with another key.
+    // A CA that claims A's cluster id but has a different key.
     let (fake, _) = Ca::create(a.identity.cluster(), &test.env).unwrap();
     let key = Key::generate().unwrap();
     let request = CheckedRequest::parse(&key.request().unwrap()).unwrap();
@@ -136,7 +136,7 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let words = first_words(rogue.with(&good).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
 
-    // An honest agent of B whose server's address now belongs to A does not trust A.
+    // An honest agent of B does not trust A when A takes over its server's address.
     let token = b.token(1).await;
     let identity = join(&token, "h", node_dir.path(), &test.env).await.unwrap();
     let (address, _) = (b.address, b.stop().await);
@@ -151,7 +151,8 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     a.stop().await;
 }
 
-/// Orders come from whoever an agent takes for a server, also those to remove backups. A node that was broken into must not be one.
+/// An agent obeys whichever peer it accepts as a server, including requests to delete backups. A compromised node must
+/// never pass as one.
 #[tokio::test]
 async fn a_node_is_never_taken_for_a_server() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
@@ -191,21 +192,21 @@ async fn an_expired_certificate_renews_and_does_nothing_else() {
     let words = first_words(rogue.with(&papers).await, hello(node)).await;
     assert!(words.starts_with("OPT-1203"), "{words}");
     assert!(!server.store.is_up(node));
-    // Nor with another key than its own.
+    // Renewal with a different key is rejected too.
     let other = RenewRequest { csr: Key::generate().unwrap().request().unwrap() };
     let words = first_words(rogue.with(&papers).await, other).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     let same = RenewRequest { csr: papers.key.request().unwrap() };
     let words = first_words(rogue.with(&papers).await, same.clone()).await;
     assert!(words.contains("RenewAnswer"), "{words}");
-    // A removed node does not renew.
+    // A removed node cannot renew.
     server.store.edit(|state| {
         state.nodes.remove(&node);
     });
     let words = first_words(rogue.with(&papers).await, same).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     test.advance(optimus_common::Span(402 * 24 * HOUR.0));
-    // By its own clock it is long expired; the handshake ends it.
+    // A certificate that expired this long ago already fails the handshake.
     let words = first_words(rogue.with(&papers).await, hello(node)).await;
     assert!(words.contains("expired"), "{words}");
     server.stop().await;
@@ -217,10 +218,10 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     let server = Server::start(&test, dir.path()).await;
     let ((a, papers_a), (b, _)) = (admit(&server, &test), admit(&server, &test));
     let rogue = Rogue::new(&server, &test);
-    // A's certificate, B's name.
+    // A's certificate with B's node id.
     let words = first_words(rogue.with(&papers_a).await, hello(b)).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    // A certificate of ours for a node that is not on record, and for one whose key is another.
+    // A valid certificate for an unregistered node, then one for a node that is registered with a different key.
     let ghost = NodeId(test.env.new_id());
     let words = first_words(rogue.with(&papers(&server.identity, ghost, Key::generate().unwrap())).await, hello(ghost)).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
@@ -229,21 +230,21 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     // No certificate at all.
     let words = first_words(rogue.bare(&server, ALPN_AGENT).await, hello(a)).await;
     assert!(words.contains("certificate is required"), "{words}");
-    // An agent's greeting where joins are served, with and without papers.
+    // An agent's hello sent on the join protocol.
     let words = first_words(rogue.bare(&server, ALPN_JOIN).await, hello(a)).await;
     assert!(words.contains("join request was expected"), "{words}");
-    // A protocol nobody serves, and the one only servers speak among themselves.
+    // The server-to-server protocol, and an unsupported one.
     for alpn in [b"optimus-raft/1".as_slice(), b"h3"] {
         assert!(rogue.bare(&server, alpn).await.is_err());
     }
-    // A version nobody speaks.
+    // An unsupported protocol version.
     let words = first_words(rogue.with(&papers_a).await, Hello { versions: (7, 9), ..hello(a) }).await;
     assert!(words.starts_with("OPT-1204"), "{words}");
     assert!(!server.store.is_up(a) && !server.store.is_up(b));
     server.stop().await;
 }
 
-/// A small generator of our own, so that a failure can be repeated from its seed.
+/// A small seeded xorshift generator, so that failures are reproducible.
 struct Random(u64);
 
 impl Random {
@@ -274,7 +275,7 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
     agent.connected().await;
     let mut random = Random(SEED);
 
-    // Datagrams that are no QUIC, and some that begin like it.
+    // Datagrams that are not QUIC, half of them with a QUIC-like header.
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for n in 0..DATAGRAMS {
         let length = 1 + random.below(1400);
@@ -286,7 +287,7 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
         let _ = socket.send_to(&packet, server.address).await;
     }
 
-    // Frames: random, mutated, cut off, too long, out of place; on both protocols.
+    // Random, mutated, truncated, oversized and out-of-order frames, on both protocols.
     let (node, papers) = admit(&server, &test);
     let rogue = Rogue::new(&server, &test);
     let request = JoinRequest {
@@ -326,7 +327,7 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
         let connection = connection.unwrap_or_else(|e| panic!("stream {n}, seed {SEED:#x}: {e}"));
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         if n % 3 == 2 {
-            let _ = send.write_all(&greeting).await; // behind a good greeting too
+            let _ = send.write_all(&greeting).await; // also after a valid hello
         }
         let _ = send.write_all(&bytes).await;
         let _ = send.finish();
@@ -336,7 +337,7 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
         connection.close(0u32.into(), b"");
     }
 
-    // The honest agent never lost its session, work still flows, and others still join.
+    // The honest agent has kept its session, and desired sets and reports still flow.
     assert!(matches!(*agent.status.borrow(), LinkStatus::Connected { .. }));
     let alloc = server.store.place(honest);
     until("a set is pushed after all that", || agent.workloads.ids() == [alloc]).await;
@@ -353,7 +354,8 @@ async fn a_peer_that_says_nothing_loses_its_place() {
     let server = Server::start(&test, dir.path()).await;
     let (node, papers) = admit(&server, &test);
     let rogue = Rogue::new(&server, &test);
-    // More than one address may have, all at once, as none keeps its place for long; those beyond are turned away, not queued.
+    // Exceed the per-address limit all at once, since no silent peer keeps its slot for long. The excess is rejected,
+    // not queued.
     let mut mute = Vec::new();
     let mut refused = 0;
     for answer in futures_util::future::join_all((0..80).map(|_| rogue.bare(&server, ALPN_JOIN))).await {
@@ -364,7 +366,7 @@ async fn a_peer_that_says_nothing_loses_its_place() {
         }
     }
     assert!(refused > 0 && mute.len() <= 64, "{refused} refused, {} let in", mute.len());
-    // They are dropped after a while, and the places are free for those who speak.
+    // Silent peers are dropped after a while, which frees their slots.
     for connection in &mute {
         tokio::time::timeout(PATIENCE, connection.closed()).await.expect("a mute peer is dropped");
     }

@@ -1,4 +1,4 @@
-//! Join tokens: what gets in and what does not.
+//! Tests of joining with valid and invalid join tokens, and of the server's identity.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -11,7 +11,7 @@ use optimus_control_plane::store::Store;
 
 use crate::support::*;
 
-/// The code and words of a refusal.
+/// Extracts the code and message of a rejected join.
 fn refusal(result: Result<AgentIdentity, JoinError>) -> (String, String) {
     match result {
         Err(JoinError::Refused { code, message }) => (code, message),
@@ -19,7 +19,7 @@ fn refusal(result: Result<AgentIdentity, JoinError>) -> (String, String) {
     }
 }
 
-/// Makes a token say something else, with a good checksum.
+/// Modifies a token and re-encodes it with a valid checksum.
 fn changed(text: &str, change: impl FnOnce(&mut JoinToken)) -> String {
     let mut token = JoinToken::decode(text).unwrap();
     change(&mut token);
@@ -46,7 +46,7 @@ async fn a_good_token_admits_a_node_once_and_what_it_got_is_private() {
     let (code, message) = refusal(join(&token, "host-2", second.path(), &test.env).await);
     assert_eq!(code, "OPT-1201");
     assert!(message.contains("used up"), "{message}");
-    // A node that has joined needs no token, and a used-up one does it no harm.
+    // A node that has joined needs no token, and ignores a used-up one.
     let again = join_or_open(Some(&token), "host-1", node_dir.path(), &test.env).await.unwrap();
     assert_eq!(again.node, identity.node);
     server.stop().await;
@@ -58,7 +58,7 @@ async fn a_lost_answer_costs_no_second_use_and_no_second_node() {
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
     let pending = node_dir.path().join("identity/pending-key");
-    // The answer is lost after the server's commit: the key is there, the identity is not.
+    // Simulate a response lost after the server's commit: the key exists, but the identity does not.
     let probe = join("opt_join_x", "host-1", node_dir.path(), &test.env).await;
     assert!(matches!(probe, Err(JoinError::Token(_))));
     let wrong = changed(&token, |t| t.secret = "wrong".into());
@@ -103,7 +103,7 @@ async fn a_wrong_secret_and_an_unknown_token_get_the_same_answer() {
     assert_eq!(a, b);
     assert_eq!(a.0, "OPT-1201");
     assert!(server.store.now().nodes.is_empty());
-    // The token itself is unharmed.
+    // The token is still usable.
     join(&token, "h", node_dir.path(), &test.env).await.unwrap();
     server.stop().await;
 }
@@ -117,12 +117,12 @@ async fn an_expired_token_is_refused_by_both_clocks() {
     agent.advance(Span::secs(61));
     let error = join(&token, "h", node_dir.path(), &agent.env).await.unwrap_err();
     assert!(matches!(error, JoinError::Token(JoinTokenError::Expired { .. })), "{error}");
-    // The agent's clock is behind: the server's decides.
+    // If the agent's clock is behind, the server's clock decides.
     test.advance(Span::secs(61));
     let (code, message) = refusal(join(&token, "h", node_dir.path(), &TestEnv::new().env).await);
     assert_eq!(code, "OPT-1201");
     assert!(message.contains("expired"), "{message}");
-    // A token whose expiry was moved is still held to the one on record.
+    // A token with a forged expiry is checked against the stored one.
     let forged = changed(&token, |t| t.expires_at = t.expires_at + HOUR);
     let (code, _) = refusal(join(&forged, "h", node_dir.path(), &test.env).await);
     assert_eq!(code, "OPT-1201");
@@ -152,7 +152,7 @@ async fn a_server_of_another_cluster_is_not_given_the_secret() {
     let token = changed(&a.token(1).await, |t| t.servers = vec![b.address.to_string()]);
     let error = join(&token, "h", node_dir.path(), &test.env).await.unwrap_err();
     assert!(matches!(&error, JoinError::WrongCluster { server } if *server == b.address.to_string()), "{error}");
-    // The right one among the wrong ones is found.
+    // The agent finds the right server in a list that includes a wrong one.
     let token = changed(&token, |t| t.servers = vec![b.address.to_string(), a.address.to_string()]);
     let identity = join(&token, "h", node_dir.path(), &test.env).await.unwrap();
     assert_eq!(identity.cluster, a.identity.cluster());
@@ -233,7 +233,7 @@ async fn a_certificate_of_a_clock_that_was_ahead_is_replaced_when_it_is_set_righ
     assert!(!identity.renew_if_due().unwrap());
 }
 
-/// A TLS handshake in memory; the words of the first error.
+/// Runs a TLS handshake in memory and returns the text of the first error.
 fn handshake(server: std::sync::Arc<rustls::ServerConfig>, client: rustls::ClientConfig, name: &str) -> Result<(), String> {
     let name = rustls_pki_types::ServerName::try_from(name.to_owned()).unwrap();
     let mut client = rustls::ClientConnection::new(std::sync::Arc::new(client), name).unwrap();

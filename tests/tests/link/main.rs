@@ -1,5 +1,5 @@
-//! Agents and servers over real QUIC on loopback: joining, identity, sessions, reports, logs, and what
-//! strangers and broken peers get.
+//! Tests of the agent link over real QUIC on loopback: joining, identity, sessions, reports, logs, and the handling of
+//! unknown or misbehaving peers.
 #![allow(clippy::unwrap_used)]
 
 mod hostile;
@@ -12,7 +12,7 @@ mod support;
 use optimus_common::spec::*;
 use optimus_common::{Bytes, Millicores, Span};
 
-/// Some valid workload.
+/// An arbitrary valid workload spec.
 pub fn spec() -> WorkloadSpec {
     WorkloadSpec {
         kind: Kind::Service,

@@ -1,4 +1,5 @@
-//! Several servers over one store: agents hold their session with any of them, and move when theirs is gone.
+//! Agent failover tests with several servers on one shared store. An agent holds its session with any server, and moves
+//! to another when that one fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -28,20 +29,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::*;
 
-/// What all servers of a test share.
+/// The state shared by all servers of a test.
 struct World {
     store: Arc<TestStore>,
     leader: AtomicU64,
     members: Mutex<BTreeMap<u64, String>>,
     handlers: Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>,
-    /// Servers the others cannot reach.
+    /// Servers that are partitioned from the others.
     cut: Mutex<BTreeSet<u64>>,
-    /// Servers whose state does not move until they ask for the newest.
+    /// Lagging servers, with the old state that each sees until it performs a linearizable read.
     behind: Mutex<BTreeMap<u64, State>>,
     downs: AtomicU64,
 }
 
-/// One server's view of it.
+/// One server's view of the shared state.
 #[derive(Clone)]
 struct View {
     id: u64,
@@ -94,7 +95,7 @@ impl LeaseReports for View {
     }
 }
 
-/// A wire to a server that can be cut without a farewell.
+/// A UDP relay in front of a server that can be cut silently.
 struct Wire {
     address: SocketAddr,
     cut: Arc<AtomicBool>,
@@ -190,7 +191,7 @@ impl Cluster {
         for (id, (found, wire)) in wires {
             let view = View { id, world: world.clone() };
             let store = Store::new(Arc::new(view.clone()), test.env.clone());
-            // One identity: how servers come to share the cluster's key is another story.
+            // All servers use one identity directory. Distributing the cluster key is not under test here.
             let identity = Identity::found(dir, &store, &ServerNames { server: id, names: vec![] }).await.unwrap();
             let config = GatewayConfig {
                 listen: "127.0.0.1:0".parse().unwrap(),
@@ -220,7 +221,7 @@ impl Cluster {
         self.world.leader.store(id, Ordering::Relaxed);
     }
 
-    /// The server whose word the agent has.
+    /// The id of the server that the agent is connected to.
     fn server_of(&self, agent: &Agent) -> Option<u64> {
         let LinkStatus::Connected { server } = agent.status.borrow().clone() else { return None };
         self.servers.iter().find(|(_, s)| s.wire.address.to_string() == server).map(|(id, _)| *id)
@@ -231,13 +232,13 @@ impl Cluster {
         self.server_of(agent).unwrap()
     }
 
-    /// Neither agents nor servers reach it any more, and nobody is told.
+    /// Silently cuts a server off from both agents and other servers.
     fn kill(&self, id: u64) {
         self.servers[&id].wire.cut.store(true, Ordering::Relaxed);
         self.world.cut.lock().unwrap().insert(id);
     }
 
-    /// Watches for longer than a lease that the node stays up.
+    /// Asserts that the node stays up for longer than a lease.
     async fn stays_up(&self, node: optimus_common::NodeId, from: Instant) {
         until("a lease is over", || {
             assert!(self.world.store.is_up(node), "declared down {:?} after the fault", from.elapsed());
@@ -284,7 +285,7 @@ async fn moves_when_its_server_dies(it_leads: bool) {
     until("the other server serves it", || agent.workloads.ids() == [alloc]).await;
     cluster.stays_up(node, died).await;
     agent.stop().await;
-    // A node that is silent there too is down after its lease, as ever.
+    // A node that also goes silent on the new server is marked down after its lease, as usual.
     let left = Watch::start();
     until("the node is down", || !cluster.world.store.is_up(node)).await;
     assert!(left.elapsed() < Duration::from_secs(8), "down after {:?}", left.elapsed());
@@ -329,7 +330,7 @@ async fn a_server_that_is_behind_sends_the_agent_on() {
     let identity = cluster.joined(&test, node_dir.path()).await;
     let first = if identity.order()[0] == cluster.servers[&1].wire.address.to_string() { 1 } else { 2 };
     cluster.lead(3 - first);
-    // What the first one knows ends here, and the agent holds more.
+    // Freeze the first server's state here, and give the agent a newer generation.
     let frozen = cluster.world.store.now();
     cluster.world.behind.lock().unwrap().insert(first, frozen);
     let alloc = cluster.world.store.place(identity.node);
@@ -353,7 +354,7 @@ async fn a_node_that_lost_the_answer_to_its_join_is_the_same_at_a_server_that_is
         let servers = vec![cluster.servers[&id].wire.address.to_string()];
         JoinToken { servers, secret: secret.to_owned(), ..token.clone() }.encode()
     };
-    // The server dies after the commit: the key is there, the identity is not.
+    // Simulate the server dying after the commit: the key exists, but the identity does not.
     join(&at(1, "wrong"), "host-1", node_dir.path(), &test.env).await.unwrap_err();
     let pending = node_dir.path().join("identity/pending-key");
     let key = std::fs::read(&pending).unwrap();
@@ -376,7 +377,7 @@ async fn the_newest_session_of_a_node_wins_across_servers() {
     let identity = cluster.joined(&test, node_dir.path()).await;
     let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
     let at = cluster.connected(&first).await;
-    // A third one leads, so both sessions are known by reports only.
+    // A third server leads, so it learns of both sessions only through lease reports.
     let others: Vec<u64> = (1..=3).filter(|id| *id != at).collect();
     cluster.lead(others[0]);
     until("the leader is told", || cluster.servers[&others[0]].gateway.holder(identity.node) == Some(at)).await;

@@ -1,4 +1,4 @@
-//! The CA is replaced under agents that are connected, asleep, or new; and clocks that are hours off.
+//! Tests of CA rotation with agents that are connected, offline or newly joining, and of clock skew of several hours.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::support::*;
 
 const DAY: Span = Span(24 * HOUR.0);
 
-/// A server whose identity follows the state and which moves rotations on.
+/// A server that also runs the tasks which update its identity from the state and advance CA rotations.
 struct Rotating {
     server: Server,
     store: Store,
@@ -96,7 +96,7 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
     let why = optimus_core::state::explain_rotation(&cluster.server.store.now()).unwrap();
     assert!(why.contains("; 1 node still holds a certificate of the old CA: asleep; "), "{why}");
 
-    // Tokens of both CAs let nodes in.
+    // Tokens of both CAs admit nodes.
     let new = join(&old_token, "new", new_dir.path(), &test.env).await.unwrap();
     let late = join(&cluster.server.token(1).await, "late", late_dir.path(), &test.env).await.unwrap();
     let agents = [new, late].map(|identity| Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env));
@@ -105,7 +105,7 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
     }
     awake.stop().await;
 
-    // Eighty days later, in the middle of the rotation, the server starts again and the sleeper wakes up.
+    // Eighty days later, in the middle of the rotation, the server restarts and the offline agent returns.
     let server = cluster.end().await.restart_after(&test, dir.path(), Span(80 * DAY.0)).await;
     let cluster = Rotating::follow(server, &test);
     let asleep = Agent::start(asleep, Arc::new(FakeWorkloads::default()), &test.env);
@@ -118,13 +118,13 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
     until("the server trusts the new CA alone", || cluster.server.identity.trusted().len() == 1).await;
     assert_eq!(cluster.server.identity.trusted().len(), 1);
 
-    // From disk, with the token of long ago still on the command line: the same node of the same cluster.
+    // An agent restarted from disk, with the old token still on its command line, is the same node of the same cluster.
     asleep.stop().await;
     let again = join_or_open(Some(&old_token), "asleep", asleep_dir.path(), &test.env).await.unwrap();
     assert_eq!(again.node, asleep_node);
     let again = Agent::start(again, Arc::new(FakeWorkloads::default()), &test.env);
     again.connected().await;
-    // But it lets nobody in any more: its CA is gone (and so is its time).
+    // The old token admits no new node: its CA is gone, and it has expired.
     let stranger = tempfile::tempdir().unwrap();
     assert!(matches!(
         join(&old_token, "stranger", stranger.path(), &test.env).await,
@@ -160,7 +160,7 @@ async fn a_node_that_was_away_all_the_time_renews_with_its_key_and_after_two_rot
     rotate(1).await;
     assert_eq!(cluster.server.store.now().nodes[&once.node].ca_signer, 0);
 
-    // Its certificate is of a CA nobody trusts, and it trusts that CA alone.
+    // The node's certificate is from a CA that is no longer trusted, and the node trusts only that CA.
     let node = once.node;
     let agent = Agent::start(once, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
@@ -187,7 +187,7 @@ async fn a_node_that_was_away_all_the_time_renews_with_its_key_and_after_two_rot
 async fn a_rotation_that_is_taken_back_changes_nothing_for_an_agent() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let cluster = Rotating::start(&test, dir.path()).await;
-    // A server that is admitted and never comes holds the announcement up.
+    // An admitted server that never connects blocks the announce phase.
     let id = TokenId(test.env.new_id());
     let expires_at = Timestamp(u64::MAX);
     cluster.done(Command::CreateToken { id, secret_hash: vec![1; 32], expires_at, uses: 1, role: Role::Server }).await;
@@ -205,9 +205,9 @@ async fn a_rotation_that_is_taken_back_changes_nothing_for_an_agent() {
     cluster.done(Command::AbortRotation { number: 1 }).await;
     until("the agent trusts the old CA alone", || cluster.server.store.now().nodes[&node].ca_trusted == 0).await;
     assert_eq!(cluster.server.identity.trusted().len(), 1);
-    // The announcement that nobody takes back is given up by itself.
+    // A stuck announce phase is aborted automatically.
     cluster.done(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
-    test.advance(Span(50 * DAY.0)); // says nothing: clocks are set
+    test.advance(Span(50 * DAY.0)); // has no effect, since wall clocks can be changed
     cluster.done(Command::RotationWaited { number: 2, phase: RotationPhase::Announce, waited: HOUR }).await;
     until("it is given up", || cluster.phase().is_none()).await;
     assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
@@ -215,7 +215,7 @@ async fn a_rotation_that_is_taken_back_changes_nothing_for_an_agent() {
     cluster.end().await.stop().await;
 }
 
-/// Hours, both ways: the node works, and people are told.
+/// With a skew of hours in either direction, the node keeps working and an event reports the skew.
 #[tokio::test]
 async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
@@ -235,7 +235,7 @@ async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
         let told = cluster.server.store.now().nodes[node].clock_skew_ms.unwrap();
         assert!((told - hours * 3_600_000).abs() < 2_000, "{hours} h: {told} ms");
         assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
-        // Set right, and the word is taken back.
+        // Correcting the clock clears the warning.
         skewed.shift(-hours * 3_600_000);
     }
     for (node, _, _, agent, _dir) in agents {

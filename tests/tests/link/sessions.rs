@@ -1,4 +1,4 @@
-//! Sessions of agents that belong here.
+//! Tests of the sessions of agents that have joined the cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     workloads.report(status(second, 4));
     until("the change is reported", || server.store.status_of(second).is_some_and(|s| s.seq == 4)).await;
 
-    // What does not concern the node is not pushed, and an older status changes nothing.
+    // A status change triggers no push, and an older status is ignored.
     let sets = workloads.sets();
     workloads.report(status(second, 3));
     workloads.report(status(first, 2));
@@ -117,7 +117,7 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     let agent = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
     agent.stop().await;
-    // Since its last word, which is older than its end where stopping it had to wait for the disk.
+    // Measure from the last message, which can be well before the agent stopped if stopping waited for the disk.
     let silent = server.gateway.last_heard(node).unwrap().as_duration();
     let (left, watch) = (Instant::now(), Watch::start());
     until("the node is down", || !server.store.is_up(node)).await;
@@ -144,13 +144,13 @@ async fn a_removed_node_is_cut_off_and_told_why() {
     let removed = Watch::start();
     until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { code, .. } if code == "OPT-1202")).await;
     assert!(removed.elapsed() < Duration::from_secs(5), "cut off after {:?}", removed.elapsed());
-    // Another key on record is no better.
+    // A node registered with a different key is rejected too.
     server.store.edit(|state| {
         state.nodes.insert(node, Arc::new(Node { key_fingerprint: vec![0; 32], ..(*row).clone() }));
     });
     until("it is told about the key", || matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("key")))
         .await;
-    // It keeps trying, so putting things right is enough.
+    // The agent keeps retrying, so restoring the record is enough.
     server.store.edit(|state| {
         state.nodes.insert(node, row);
     });
@@ -169,7 +169,7 @@ async fn the_newest_session_of_a_node_wins() {
     let mut status = first.status.clone();
     status.borrow_and_update();
     let second = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
-    // Before anything else: the first comes back within moments, and then its session is the newest.
+    // Check this first: the first agent reconnects within moments, and its session is then the newest.
     tokio::time::timeout(PATIENCE, status.changed()).await.unwrap().unwrap();
     let seen = status.borrow_and_update().clone();
     assert!(matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("newer session")), "{seen:?}");
@@ -180,7 +180,7 @@ async fn the_newest_session_of_a_node_wins() {
     server.stop().await;
 }
 
-/// A copy of its disk on another host: both have the key, and nothing on either says which is the node.
+/// Simulates a cloned disk: both hosts have the key, and nothing on either shows which is the real node.
 #[tokio::test]
 async fn another_host_with_the_identity_of_one_that_answers_is_refused() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -194,7 +194,8 @@ async fn another_host_with_the_identity_of_one_that_answers_is_refused() {
     assert!(why.contains("test-host") && why.contains("is this node already"), "{why}");
     let told = || server.store.now().events.values().filter(|event| event.words().contains("another host with its identity")).count();
     assert_eq!(told(), 1);
-    // The first keeps its session. When it goes, the other one does not take its place unasked: it has ended its tries.
+    // The original keeps its session. When it leaves, the clone does not take over automatically, because it has
+    // stopped retrying.
     assert_eq!(first.workloads.sessions.load(Ordering::Relaxed), 1);
     first.stop().await;
     until("the node is down", || !server.store.is_up(identity.node)).await;
@@ -206,7 +207,7 @@ async fn another_host_with_the_identity_of_one_that_answers_is_refused() {
     server.stop().await;
 }
 
-/// Agents of before do not take the refusal for the last word.
+/// Older agents keep retrying after this rejection.
 #[tokio::test]
 async fn of_a_copied_host_that_asks_again_and_again_events_tell_once_an_hour() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -227,7 +228,8 @@ async fn of_a_copied_host_that_asks_again_and_again_events_tell_once_an_hour() {
     server.stop().await;
 }
 
-/// It restarted before it was missed, or its agent could not be asked: either way a copy of before may live on for a moment.
+/// The node rebooted before it was marked down, or its previous agent was unreachable. Either way, a replica from the
+/// previous boot may still run briefly.
 #[tokio::test]
 async fn a_node_of_another_boot_has_no_lease_before_that_of_the_first_is_over() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -280,7 +282,8 @@ async fn certificates_are_renewed_at_half_life_and_after_their_expiry() {
         assert!(identity.not_after > test.env.clock.now(), "{what}");
         assert_eq!(server.store.now().nodes[&identity.node].certificate_expires_at, identity.not_after);
     }
-    // Beyond the grace the door is shut. The server was off as well, and makes itself a certificate at its start.
+    // Beyond the grace period, renewal is rejected. The server was also off, and issues itself a new certificate at
+    // startup.
     let server = server.restart_after(&test, dir.path(), Span(402 * 24 * HOUR.0)).await;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("expired")))
@@ -289,7 +292,7 @@ async fn certificates_are_renewed_at_half_life_and_after_their_expiry() {
     server.stop().await;
 }
 
-/// Servers and agents were off for a hundred days: all of them come back by themselves, but for the revoked one.
+/// After servers and agents were off for a hundred days, all reconnect automatically except the revoked one.
 #[tokio::test]
 async fn after_a_hundred_days_off_agents_come_back_and_a_revoked_one_does_not() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
@@ -341,7 +344,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
     let error = server.gateway.logs(node, ask(alloc, false)).await.unwrap_err();
     assert!(matches!(&error, AgentCallError::Refused(text) if text.contains(&alloc.to_string())), "{error}");
 
-    // 5 MB, read slowly: the agent must not read ahead more than the windows hold.
+    // With 5 MB of logs and a stalled reader, the agent must not read ahead by more than the flow-control windows.
     const LINES: u32 = 5000;
     *agent.workloads.lines.lock().unwrap() = Some((alloc, LINES));
     let mut lines = server.gateway.logs(node, ask(alloc, false)).await.unwrap();
@@ -354,7 +357,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
         before = sent();
     }
     assert!(before < 2000, "{before} lines were read ahead of a reader that reads none");
-    // A stuck log stops neither the heartbeat nor reports.
+    // A stalled log stream blocks neither heartbeats nor reports.
     let placed = server.store.place(node);
     until("a push arrives beside a stuck log", || agent.workloads.ids() == [placed]).await;
     let mut seen = 0u32;
@@ -366,7 +369,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
     }
     assert_eq!(seen, LINES);
 
-    // A quiet log is accepted at once; dropping it ends it at the agent.
+    // Following an idle log starts immediately, and dropping the stream stops it on the agent.
     *agent.workloads.lines.lock().unwrap() = Some((alloc, 0));
     let weak = Arc::downgrade(&agent.workloads);
     let strong = || weak.strong_count();
@@ -385,7 +388,7 @@ async fn an_older_generation_is_not_sent_and_not_taken() {
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let alloc = server.store.place(identity.node);
-    // The agent holds a set this server has not reached yet.
+    // The agent holds a desired set that is newer than this server's state.
     let workloads = Arc::new(FakeWorkloads::default());
     let held = server.store.now().index + 5;
     workloads.generation.store(held, Ordering::Relaxed);
@@ -401,7 +404,7 @@ async fn an_older_generation_is_not_sent_and_not_taken() {
     assert_eq!(workloads.refused.load(Ordering::Relaxed), 0);
     agent.stop().await;
 
-    // A server that sends one all the same: the agent keeps what it has, and the session stands.
+    // If a server sends an older set anyway, the agent keeps its current one and the session stays open.
     let config = server.identity.quic_server(Arc::new(optimus_host::tls::NoPins)).unwrap();
     let address = server.address;
     let cluster = server.identity.cluster();

@@ -1,4 +1,5 @@
-//! A server with a gateway on loopback, over a store without Raft; an agent with workloads that do nothing.
+//! Fixtures for the link tests: a server gateway on loopback over a store without Raft, and an agent with fake
+//! workloads.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -28,7 +29,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Every wait in these tests ends here at the latest.
+/// Timeout of every wait in these tests.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Polls until `condition` holds.
@@ -40,7 +41,7 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Measures how long something took, but for what this thread had to wait for a processor: other programs may use all of them.
+/// Measures elapsed time minus the time this thread waited for a CPU, because other programs may be using all of them.
 pub struct Watch {
     began: Instant,
     waited: Duration,
@@ -55,14 +56,14 @@ impl Watch {
         self.began.elapsed().saturating_sub(Watch::waited().saturating_sub(self.waited))
     }
 
-    /// How long this thread was ready to run and did not, in all its life.
+    /// The total time this thread has been runnable but not running.
     fn waited() -> Duration {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
         Duration::from_nanos(text.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or(0))
     }
 }
 
-/// The real clock with its date shifted.
+/// The real clock with an offset on the wall-clock time.
 pub struct ShiftedClock(AtomicI64);
 
 impl Clock for ShiftedClock {
@@ -77,7 +78,7 @@ impl Clock for ShiftedClock {
     }
 }
 
-/// An environment whose date the test moves.
+/// An environment whose wall clock the test can shift.
 #[derive(Clone)]
 pub struct TestEnv {
     pub env: Env,
@@ -89,7 +90,7 @@ impl TestEnv {
         let clock = Arc::new(ShiftedClock(AtomicI64::new(0)));
         TestEnv { env: Env { clock: clock.clone(), ..HostEnv::new() }, clock }
     }
-    /// Moves the date by milliseconds, either way.
+    /// Shifts the wall clock by a signed number of milliseconds.
     pub fn shift(&self, by: i64) {
         self.clock.0.fetch_add(by, Ordering::Relaxed);
     }
@@ -100,7 +101,8 @@ impl TestEnv {
 
 pub const HOUR: Span = Span(3_600_000);
 
-/// A store of one server without a log: what the gateway needs of consensus, under the test's control.
+/// A single-server store without a log. It provides the part of consensus that the gateway needs, under the test's
+/// control.
 pub struct TestStore {
     state: Mutex<State>,
     applied: watch::Sender<u64>,
@@ -121,7 +123,7 @@ impl TestStore {
     pub fn lead(&self, leads: bool) {
         self.leader.store(leads, Ordering::Relaxed);
     }
-    /// Changes the state as some command would.
+    /// Modifies the state directly and advances the index, as a command would.
     pub fn edit(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock().unwrap();
         change(&mut state);
@@ -138,7 +140,7 @@ impl TestStore {
     pub fn is_up(&self, node: NodeId) -> bool {
         self.now().nodes.get(&node).is_some_and(|n| n.up)
     }
-    /// Places a copy of a workload on a node.
+    /// Places an allocation on a node.
     pub fn place(&self, node: NodeId) -> AllocId {
         let id = AllocId(HostEnv::new().new_id());
         self.edit(|state| {
@@ -215,7 +217,7 @@ impl Consensus for TestStore {
     }
 }
 
-/// A server's gateway with what is behind it.
+/// A server's gateway, with its store and identity.
 pub struct Server {
     pub store: Arc<TestStore>,
     pub gateway: Arc<Gateway>,
@@ -230,7 +232,7 @@ impl Server {
         Self::start_on(test, dir, TestStore::new(), "127.0.0.1:0".parse().unwrap()).await
     }
 
-    /// Starts (again) on a given address and store.
+    /// Starts or restarts a server on the given address and store.
     pub async fn start_on(test: &TestEnv, dir: &Path, store: Arc<TestStore>, listen: SocketAddr) -> Self {
         let handle = Store::new(store.clone(), test.env.clone());
         let names = ServerNames { server: 1, names: vec![] };
@@ -256,7 +258,7 @@ impl Server {
         self.gateway.create(Role::Agent, HOUR, uses).await.unwrap().token
     }
 
-    /// Stops it and starts it again, after `off`, on the same address and store.
+    /// Stops the server, advances the clock by `off`, and restarts it on the same address and store.
     pub async fn restart_after(self, test: &TestEnv, dir: &Path, off: Span) -> Self {
         let address = self.address;
         let store = self.stop().await;
@@ -264,7 +266,7 @@ impl Server {
         Self::start_on(test, dir, store, address).await
     }
 
-    /// Stops it and frees its port; gives the store for the next.
+    /// Stops the server and frees its port. Returns the store for a restart.
     pub async fn stop(self) -> Arc<TestStore> {
         self.stop.cancel();
         self.task.await.unwrap();
@@ -272,18 +274,18 @@ impl Server {
     }
 }
 
-/// Workloads that remember what they were told and report what the test says.
+/// A fake agent backend that records the desired sets it receives and reports the statuses a test gives it.
 #[derive(Default)]
 pub struct FakeWorkloads {
-    /// Cores of the host, in thousandths, and what it last said of them.
+    /// The host's CPU in millicores. `cpu_reported` is the value last reported.
     pub cpu: watch::Sender<u32>,
     cpu_told: AtomicU32,
-    /// Of the host; and whether it has exclusive copies.
+    /// The host's boot id. `exclusive` is whether the host runs exclusive replicas.
     boot_id: String,
     exclusive: bool,
-    /// When leases were confirmed, and until when.
+    /// The grant time and expiry of each lease.
     pub leases: Mutex<Vec<(Duration, Duration)>>,
-    /// Sessions there were.
+    /// The number of sessions so far.
     pub sessions: AtomicU64,
     pub accepted: Mutex<Vec<Desired>>,
     pub generation: AtomicU64,
@@ -291,13 +293,13 @@ pub struct FakeWorkloads {
     pub full: Mutex<Vec<AllocStatus>>,
     queue: Mutex<VecDeque<AllocStatus>>,
     wake: Notify,
-    /// Lines of the allocation that has output, and whether more may come.
+    /// The one allocation that has logs, and its number of lines.
     pub lines: Mutex<Option<(AllocId, u32)>>,
     pub lines_sent: AtomicU64,
 }
 
 impl FakeWorkloads {
-    /// Those of a host with exclusive copies, and of this boot.
+    /// Creates the backend of a host that has the given boot id and runs exclusive replicas.
     pub fn exclusive(boot_id: &str) -> Arc<Self> {
         Arc::new(FakeWorkloads { boot_id: boot_id.to_owned(), exclusive: true, ..FakeWorkloads::default() })
     }
@@ -405,7 +407,7 @@ impl Workloads for FakeWorkloads {
     }
 }
 
-/// A running link.
+/// A running agent link.
 pub struct Agent {
     pub workloads: Arc<FakeWorkloads>,
     pub status: watch::Receiver<LinkStatus>,
@@ -423,7 +425,7 @@ impl Agent {
     pub async fn connected(&self) {
         until("the agent is connected", || matches!(*self.status.borrow(), LinkStatus::Connected { .. })).await;
     }
-    /// Waits until it is sent away; gives why.
+    /// Waits until the server rejects the agent, and returns the reason.
     pub async fn refused(&self) -> String {
         until("the agent is refused", || matches!(*self.status.borrow(), LinkStatus::Refused { .. })).await;
         match &*self.status.borrow() {

@@ -1,4 +1,4 @@
-//! Releases that do not do: each gives way by itself, and says why.
+//! Tests that a broken release is rolled back automatically, with a clear reason.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ const STRATEGIES: [(&str, &str); 3] = [
     ("blue-green", "strategy = \"blue-green\", hold = \"1s\""),
 ];
 
-/// What is wrong with the new release, and what its reason has to name.
+/// Each fault of the new release, and the text that the rollback reason must contain.
 const FAULTS: [(&str, &[&str]); 4] = [
     ("exits", &["status 1", "no configuration found"]),
     ("never-ready", &["/healthz", "503"]),
@@ -18,14 +18,14 @@ const FAULTS: [(&str, &[&str]); 4] = [
     ("wrong-port", &["refused", "listens on"]),
 ];
 
-/// All at once: each of the four faults by each of the three strategies.
+/// Runs all four faults with all three strategies concurrently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_release_is_rolled_back_and_says_why() {
     let world = World::new();
     let mut cases = Vec::new();
     for (strategy, update) in STRATEGIES {
         for (fault, words) in FAULTS {
-            // Only what can't become ready has little time: enough for its fault to show, however busy the machine is.
+            // Only the broken release gets a short deadline. It is long enough for the fault to show on a busy machine.
             let (good, bad) = (format!("update = {{ {update} }}"), format!("update = {{ {update}, deadline = \"15s\" }}"));
             cases.push((format!("{fault}-{strategy}"), fault, good, bad, words));
         }
@@ -48,7 +48,7 @@ async fn a_broken_release_is_rolled_back_and_says_why() {
         let why = said(&ended["reason"]);
         assert!(words.iter().all(|word| why.contains(word)), "{name}: the reason names {words:?}: {why}");
         assert_eq!(ended["from_release"], 1, "{ended:#}");
-        // The old release was there all the time, and has all requests again.
+        // The old release kept running throughout, and receives all traffic again.
         let seen = routed(&edge, name, 2).await;
         world.expect_whole(name, &pids, 1, &seen);
         let listed = world.sandbox.run(&["deployments", "list", name]).expect(0).stdout;

@@ -1,4 +1,4 @@
-//! The release command: once in a deployment, before its copies, with a log of its own.
+//! Tests the release command: it runs once per deployment, before any replica starts, and has its own log.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ async fn the_release_command_runs_once_before_the_copies_and_its_failure_is_the_
     let noted = || fs::read_to_string(&notes).unwrap();
     let note = format!("echo began $OPTIMUS_RELEASE $WEB_VERSION >> {}", notes.display());
 
-    // It ends when it may; the server is killed and comes back meanwhile.
+    // The command blocks until `go` exists. Meanwhile the server is killed and restarted.
     let waits = format!("release_command = '''{note}; echo migrating; until [ -e {} ]; do sleep 0.05; done; echo done'''", go.display());
     world.deploy("web", &[Web::new("web", 2, "v1", &waits)]);
     until("the command to run", async || (noted() == "began 1 v1\n").then_some(())).await;
@@ -34,7 +34,7 @@ async fn the_release_command_runs_once_before_the_copies_and_its_failure_is_the_
     let pids = world.pids("web");
     assert_eq!(pids.len(), 2);
 
-    // One that fails.
+    // A command that fails.
     let fails = format!("release_command = '''{note}; echo no such table; exit 3'''");
     world.deploy("web", &[Web::new("web", 2, "v2", &fails)]);
     let ended = world.phase("web", &["rolled_back"]).await;
@@ -42,7 +42,7 @@ async fn the_release_command_runs_once_before_the_copies_and_its_failure_is_the_
     assert!(why.contains("release command failed: exited with status 3") && why.ends_with("no such table"), "{why}");
     world.expect_whole("web", &pids, 1, &routed(&edge, "web", 2).await);
 
-    // One that takes too long is ended at its own deadline.
+    // A command that runs too long is killed at its own timeout.
     let slow = format!("release_command = {{ run = '''{note}; sleep 600''', timeout = \"5s\" }}");
     world.deploy("web", &[Web::new("web", 2, "v3", &slow)]);
     let ended = world.phase("web", &["rolled_back"]).await;

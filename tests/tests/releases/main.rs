@@ -1,5 +1,5 @@
-//! Releases on real processes behind a real router: no request is lost, shares are exact, what is broken gives way.
-//! Needs root: the agent makes control groups.
+//! Rollout tests with real processes behind a real router: no request is lost, traffic weights are exact, and broken
+//! releases are rolled back. They need root, because the agent creates cgroups.
 #![allow(clippy::unwrap_used)]
 
 mod broken;

@@ -1,4 +1,4 @@
-//! Other limits for copies that run: set in the kernel without a restart, or refused and told.
+//! Tests in-place resizing: new limits are applied in the kernel without a restart, or rejected with a reason.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::support::*;
 
-/// The number in a file of a process's v1 control group.
+/// Reads a number from a file in a process's v1 cgroup.
 fn kernel(pid: i32, controller: &str, file: &str) -> u64 {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     let line = groups.lines().find(|l| l.split(':').nth(1).is_some_and(|c| c.split(',').any(|c| c == controller))).unwrap();
@@ -30,7 +30,7 @@ async fn limits_change_under_a_running_copy_and_what_it_needs_is_not_taken_away(
     let limit = |pid: i32| kernel(pid, "memory", "memory.limit_in_bytes") >> 20;
     assert_eq!(pids.iter().map(|pid| limit(*pid)).collect::<Vec<_>>(), [128, 128]);
 
-    // More, as it runs.
+    // Raise the limits in place.
     world.sandbox.run(&["scale", "web", "--cpu", "0.3", "--memory", "64M..256M"]).expect(0);
     let done = world.phase("web", &["done"]).await;
     assert_eq!((done["trigger"].as_str(), done["release"].as_u64()), (Some("resize"), Some(2)));
@@ -43,12 +43,12 @@ async fn limits_change_under_a_running_copy_and_what_it_needs_is_not_taken_away(
     }
     assert!(world.sandbox.run(&["explain", "web-0"]).expect(0).stdout.contains("256 MiB"), "explain names the limits");
 
-    // Less, by a deploy, and still as it runs.
+    // Lower the limits through a deploy, also in place.
     world.deploy("web", &[Web { cpu: "0.2", memory: "32M..96M", mode: "ok", ..Web::new("web", 2, "v1", held) }]);
     world.phase("web", &["done"]).await;
     assert_eq!((world.pids("web"), limit(pids[1])), (pids.clone(), 96));
 
-    // Below what it uses: refused, told, and undone.
+    // A limit below the current usage is rejected, reported and rolled back.
     world.deploy("big", &[Web { cpu: "0.1", memory: "64M..128M", version: "v1\", WEB_HOLD = \"64", ..Web::new("big", 1, "", "") }]);
     world.phase("big", &["done"]).await;
     let big = world.pids("big");

@@ -1,4 +1,4 @@
-//! A server, an agent, a router in front, and how tests deploy the little web server on it.
+//! Fixtures for the rollout tests: a server, an agent, a router, and helpers that deploy the test web server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,24 +9,24 @@ use optimus_tests::edge::{Edge, Seen};
 use optimus_tests::harness::{PATIENCE, Sandbox, bin_dir};
 use serde_json::Value;
 
-/// How often a condition is looked at.
+/// Polling interval.
 const POLL: Duration = Duration::from_millis(10);
 
-/// One workload: the little web server in one of its ways, with more lines for its table.
+/// A workload that runs the test web server in one of its modes.
 pub struct Web<'a> {
     pub name: &'a str,
     pub copies: u32,
     pub version: &'a str,
     pub mode: &'a str,
-    /// As the file has them: cores, and reserved memory and limit.
+    /// The CPU cores, in project file syntax. `memory` is the reservation and limit.
     pub cpu: &'a str,
     pub memory: &'a str,
-    /// Lines of the workload's own table.
+    /// Extra lines for the workload's table in the project file.
     pub more: &'a str,
 }
 
 impl<'a> Web<'a> {
-    /// One that does what it should.
+    /// A healthy workload.
     pub fn new(name: &'a str, copies: u32, version: &'a str, more: &'a str) -> Web<'a> {
         Web { name, copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", more }
     }
@@ -41,11 +41,11 @@ impl<'a> Web<'a> {
     }
 }
 
-/// A cluster of one server and one agent, as users run it.
+/// A real cluster of one server and one agent.
 pub struct World {
     pub sandbox: Sandbox,
     pub api: ApiClient,
-    /// The server's process.
+    /// The index of the server's process in the sandbox.
     pub server: usize,
 }
 
@@ -59,7 +59,7 @@ impl World {
         World { sandbox, api, server: server_process }
     }
 
-    /// A router in front of these workloads that the cluster knows of.
+    /// Starts a router in front of the given workloads and waits until the cluster knows of it.
     pub async fn edge(&self, name: &str, workloads: &[&str]) -> Edge {
         let edge = Edge::start(self.api.clone(), name, workloads).await.unwrap();
         until("the router to be known", async || edge.acked().1).await;
@@ -75,7 +75,7 @@ impl World {
     }
 
     async fn get(&self, path: &str) -> Value {
-        // A machine that is held up may not connect in time for once.
+        // Retry, because a connection can time out on an overloaded machine.
         let answered = async || self.api.get(0, path, PATIENCE).await.ok().filter(|answer| !answer.is_retryable());
         let answer = until(path, answered).await;
         assert!(answer.is_success(), "{path}: {} {}", answer.status, answer.body);
@@ -87,7 +87,8 @@ impl World {
         self.get(&format!("/v1/deployments?project=shop&workload={workload}&page_size=1")).await["items"][0].clone()
     }
 
-    /// The newest deployment once it is in one of these phases. Fails at once when it ended otherwise.
+    /// Waits until the newest deployment is in one of `phases`, and returns it. Fails immediately if it ends in another
+    /// phase.
     pub async fn phase(&self, workload: &str, phases: &[&str]) -> Value {
         let ended = ["done", "failed", "rolled_back", "superseded", "cancelled"];
         let end = Instant::now() + PATIENCE;
@@ -103,12 +104,13 @@ impl World {
         }
     }
 
-    /// Pids of the copies that should run, in the order of their slots.
+    /// The pids of the desired replicas, in slot order.
     pub fn pids(&self, workload: &str) -> Vec<i32> {
         self.sandbox.copies(workload).iter().filter(|c| c["desired_run"] == true).map(|c| c["pid"].as_i64().unwrap_or(0) as i32).collect()
     }
 
-    /// Fails unless exactly these processes run, ready and of this release, and routers send requests to all of them alike.
+    /// Asserts that exactly these processes run, that they are ready and on `release`, and that the router weights them
+    /// equally.
     #[track_caller]
     pub fn expect_whole(&self, workload: &str, pids: &[i32], release: u64, seen: &Seen) {
         let copies = self.sandbox.copies(workload);
@@ -120,12 +122,12 @@ impl World {
     }
 }
 
-/// Whether a process runs; a zombie does not.
+/// Whether a process is running. A zombie counts as dead.
 pub fn alive(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| !s.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'))
 }
 
-/// Polls until there is a value; panics with `what` when patience is at its end.
+/// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -137,7 +139,7 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
     }
 }
 
-/// Waits until the router knows `n` endpoints of a workload, and sends requests to each.
+/// Waits until the router has `n` endpoints for a workload, all with a positive weight.
 pub async fn routed(edge: &Edge, workload: &str, n: usize) -> Seen {
     until(&format!("{n} endpoints of {workload}"), async || {
         let seen = edge.seen(workload);

@@ -1,4 +1,4 @@
-//! What clients see while releases change.
+//! Tests what clients experience during rollouts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::support::*;
 
-/// Requests at a fixed rate, whatever becomes of them.
+/// Sends requests at a fixed rate, regardless of the responses.
 struct Load {
     sent: Arc<AtomicU64>,
     stop: oneshot::Sender<()>,
@@ -50,7 +50,7 @@ impl Load {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// What went wrong, of all that were sent.
+    /// Stops the load and returns all failures.
     async fn end(self) -> Vec<String> {
         self.stop.send(()).unwrap();
         self.running.await.unwrap()
@@ -65,7 +65,7 @@ fn fault(ended: std::io::Result<(u16, String)>) -> Option<String> {
     }
 }
 
-/// One request over a connection of its own: status and body.
+/// Sends one request on a new connection and returns the status and body.
 pub async fn get(address: SocketAddr) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await?;
@@ -141,7 +141,7 @@ async fn canaries_get_their_share_of_ten_thousand_requests() {
     assert_eq!(get(address).await.unwrap(), (200, "v2".into()));
 }
 
-/// Healthy, never restarted, and wrong: only those who route can tell.
+/// The canary passes its health checks and never restarts, but returns errors. Only the routers can detect this.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canaries_that_answer_with_errors_are_rolled_back_by_what_routers_count() {
     let world = World::new();
@@ -163,17 +163,18 @@ async fn canaries_that_answer_with_errors_are_rolled_back_by_what_routers_count(
     assert!(faults > 0 && faults < sent, "{faults} of {sent}");
 }
 
-/// Longest time that a copy which gets no more requests goes on for routers that have not said so.
+/// Maximum time that a removed replica keeps running while routers have not acknowledged its removal.
 const ROUTERS_MAX_WAIT: Duration = Duration::from_secs(2);
-/// A machine that is held up may be late, but not each time.
+/// Maximum attempts. An overloaded machine may be late, but not every time.
 const TRIES: usize = 10;
 
-/// Has the last of three copies taken away, and gives how long it went on. `tells`: the router says that it knows.
+/// Scales from three replicas to two, and returns how long the removed one kept running. `acks` is whether the router
+/// acknowledges the change.
 async fn last_copy_goes_on(world: &World, edge: &Edge, tells: bool) -> Duration {
     world.sandbox.run(&["scale", "web", "3"]).expect(0);
     routed(edge, "web", 3).await;
     let last = world.pids("web")[2];
-    // Held back, the acknowledgement is what the copy's end waits for.
+    // Withhold the acknowledgement that the replica's stop waits for.
     edge.hold(true);
     let asked = Instant::now();
     world.sandbox.run(&["scale", "web", "2", "--no-wait"]).expect(0);
@@ -194,14 +195,14 @@ async fn a_copy_stops_when_routers_said_that_they_know() {
     let edge = world.edge("edge", &["web"]).await;
     let before = world.pids("web");
 
-    // One that goes on for less than routers are waited for has ended because of what they said.
+    // A replica that stops before the maximum wait must have stopped because of the acknowledgement.
     let mut told: Vec<Duration> = Vec::new();
     while told.last().is_none_or(|went_on| *went_on >= ROUTERS_MAX_WAIT) {
         assert!(told.len() < TRIES, "an acknowledgement is not heeded: copies went on for {told:?}");
         told.push(last_copy_goes_on(&world, &edge, true).await);
     }
 
-    // A router that never says so is waited for, but not for ever.
+    // A router that never acknowledges is waited for, but not forever.
     let mut untold: Vec<Duration> = Vec::new();
     while untold.last().is_none_or(|went_on| *went_on >= Duration::from_secs(5)) {
         assert!(untold.len() < TRIES, "without an acknowledgement copies went on for {untold:?}");

@@ -1,8 +1,8 @@
-//! The release before stays whole: while a canary is out, and when a deployment is called off, whatever its phase.
+//! Tests that the previous release stays intact during a canary, and when a deployment is aborted in any phase.
 
 use super::support::*;
 
-/// The processes of a node that is gone, and those of the other.
+/// Covers both a killed process and the loss of a whole node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_that_dies_during_a_canary_is_replaced_by_the_old_release() {
     let mut world = World::new();
@@ -17,18 +17,18 @@ async fn an_old_copy_that_dies_during_a_canary_is_replaced_by_the_old_release() 
     world.deploy("web", &[web("v2")]);
     world.phase("web", &["baking"]).await;
 
-    // One is killed: its agent starts it again, as it was.
+    // Kill one old replica. Its agent restarts it on the same release.
     let old = |world: &World| {
         let copies = world.sandbox.copies("web");
         copies.into_iter().filter(|c| c["release"] == 1 && c["desired_run"] == true && c["ready"] == true).collect::<Vec<_>>()
     };
     let victim = old(&world)[0].clone();
     let pid = victim["pid"].as_i64().unwrap() as i32;
-    // SAFETY: plain kill(2) of a copy of this test.
+    // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGKILL) }, 0);
     until("it to be back", async || old(&world).iter().any(|c| c["id"] == victim["id"] && c["pid"] != pid).then_some(())).await;
 
-    // A whole node is gone, with what ran on it.
+    // Lose a whole node with its replicas.
     let lost: Vec<_> = old(&world).into_iter().filter(|c| c["node_name"] == "second").collect();
     assert_eq!(lost.len(), 2, "half of them are there");
     world.sandbox.process(second).kill();
@@ -52,21 +52,21 @@ async fn an_old_copy_that_dies_during_a_canary_is_replaced_by_the_old_release() 
     assert_eq!(share(2) * 4, share(1), "a fifth of the traffic: {seen:?}");
 }
 
-/// How a deployment comes to stay in a phase.
+/// A configuration that holds a deployment in one phase.
 struct Stuck {
     phase: &'static str,
     strategy: &'static str,
-    /// Further settings of its update.
+    /// Extra `update` settings.
     update: &'static str,
     mode: &'static str,
-    /// Lines of the new release only.
+    /// Extra lines for the new release only.
     more: &'static str,
 }
 
 const STUCK: [Stuck; 13] = [
     Stuck { phase: "preparing", strategy: "canary", update: "", mode: "ok", more: "after = [\"absent\"]" },
     Stuck { phase: "placing", strategy: "canary", update: "", mode: "ok", more: "" },
-    // A file of its copies names a service that is not there: they wait for it a while.
+    // A config file refers to a missing service, so the replicas wait for it for a while.
     Stuck {
         phase: "starting",
         strategy: "canary",
@@ -89,7 +89,7 @@ const STUCK: [Stuck; 13] = [
     Stuck { phase: "baking", strategy: "blue-green", update: "hold = \"10m\"", mode: "ok", more: "" },
     Stuck { phase: "preparing", strategy: "rolling", update: "", mode: "ok", more: "release_command = \"sleep 600\"" },
     Stuck { phase: "health", strategy: "rolling", update: "parallel = 2", mode: "never-ready", more: "" },
-    // Its second copy is still to come.
+    // The second replica has not been placed yet.
     Stuck { phase: "placing", strategy: "rolling", update: "", mode: "never-ready", more: "" },
 ];
 
@@ -98,7 +98,7 @@ async fn a_deployment_called_off_in_any_phase_leaves_the_old_release_whole() {
     let world = World::new();
     let nodes = world.sandbox.run(&["nodes", "--json"]).expect(0).json();
     let memory = nodes["items"][0]["facts"]["memory"].as_u64().or(nodes["items"][0]["memory"].as_u64()).expect("a node's memory");
-    // Two of them do not fit on the node at once.
+    // Two replicas of this size do not fit on the node together.
     let most = format!("{}M", (memory * 6 / 10) >> 20);
     let names: Vec<String> = STUCK.iter().map(|s| format!("{}-{}", s.phase, s.strategy)).collect();
     let all: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -107,7 +107,7 @@ async fn a_deployment_called_off_in_any_phase_leaves_the_old_release_whole() {
         let Stuck { phase, strategy, update, mode, more } = stuck;
         let comma = if update.is_empty() { "" } else { ", " };
         let update = format!("update = {{ strategy = \"{strategy}\", deadline = \"5m\"{comma}{update} }}");
-        // What has no room beside itself stays in that phase.
+        // A canary that does not fit beside the old replica stays in `placing`.
         let big = (*phase, *strategy) == ("placing", "canary");
         let memory = if big { &most } else { "8M..32M" };
         let copies = if big { 1 } else { 2 };

@@ -1,4 +1,4 @@
-//! An authority and the certificates of servers, made for one run.
+//! Creates and loads the CA and server certificates for one benchmark run.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-/// One certificate, for both ends of a connection.
+/// Presents one fixed certificate, as either client or server.
 #[derive(Debug)]
 pub struct Shown(Arc<CertifiedKey>);
 
@@ -33,7 +33,7 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-/// Writes `cluster`, `ca`, and `ID.crt` and `ID.key` of servers 1 to `n`.
+/// Writes the files `cluster` and `ca`, and `ID.crt` and `ID.key` for servers 1 to `n`.
 pub fn create(dir: &Path, n: u64) -> anyhow::Result<()> {
     let env = HostEnv::new();
     let cluster = ClusterId(env.new_id());
@@ -49,7 +49,7 @@ pub fn create(dir: &Path, n: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What server `id` of `n` shows and believes.
+/// Loads the certificate and trust settings of server `id` in a cluster of `n`.
 pub fn load(dir: &Path, id: u64, n: u64) -> anyhow::Result<(PeerSettings, Arc<Shown>)> {
     let read = |name: String| fs::read(dir.join(&name)).with_context(|| format!("failed to read {name}"));
     let cluster = ClusterId(String::from_utf8(read("cluster".to_owned())?)?.parse()?);

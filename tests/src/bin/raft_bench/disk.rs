@@ -1,4 +1,4 @@
-//! The disk's own limit: one small durable write at a time, as fast as it will.
+//! Measures the disk's own limit: sequential small durable writes at full speed.
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 
-/// A page, the least a store writes.
+/// One page, the smallest write a store makes.
 const WRITE: usize = 4096;
-/// Room made in advance.
+/// Size of the preallocated file.
 const ROOM: usize = 256 << 20;
 
-/// Prints fdatasyncs a second and their times. `how` says what the file is before: `append` nothing, so that it grows;
-/// `fallocate` reserved; `written` full of zeros.
+/// Prints the rate and latency of fdatasync. `how` selects the initial state of the file: `append` (empty, so it
+/// grows), `fallocate` (space reserved) or `written` (filled with zeros).
 pub fn probe(dir: &str, seconds: f64, how: &str) -> anyhow::Result<()> {
     let path = Path::new(dir).join(format!("fdatasync-{}", std::process::id()));
     let file = File::options().create_new(true).write(true).open(&path).with_context(|| format!("failed to create {}", path.display()))?;
-    std::fs::remove_file(&path)?; // gone whatever happens
+    std::fs::remove_file(&path)?; // unlink now so that the file is never left behind
     match how {
         "append" => {}
-        // SAFETY: an open file of ours; the call touches no memory.
+        // SAFETY: the file descriptor is open and ours, and the call accesses no memory.
         "fallocate" => anyhow::ensure!(unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, ROOM as i64) } == 0, "no room"),
         "written" => {
             let zeros = vec![0; 1 << 20];

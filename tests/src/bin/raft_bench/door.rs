@@ -1,4 +1,4 @@
-//! etcd's put over HTTP/2, each request proposed on its own.
+//! Serves etcd's Put call over HTTP/2. Each request becomes a separate Raft proposal.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use tokio::net::TcpListener;
 use crate::etcd_wire;
 use crate::node::{HostTime, facts};
 
-/// Requests of one connection at a time; etcd's own bound is higher.
+/// Maximum concurrent requests per connection. etcd's own limit is higher.
 const STREAMS: u32 = 1024;
-/// Longest message.
+/// Maximum message size.
 const MESSAGE_MAX: usize = 64 << 10;
 
 pub async fn serve(at: SocketAddr, consensus: Arc<RaftConsensus>) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub async fn serve(at: SocketAddr, consensus: Arc<RaftConsensus>) -> anyhow::Res
             while let Some(Ok((request, respond))) = connection.accept().await {
                 let consensus = consensus.clone();
                 tokio::spawn(async move {
-                    // A client that went away does not need its answer.
+                    // Errors are ignored: a disconnected client needs no response.
                     let _ = answer(&consensus, request, respond).await;
                 });
             }
@@ -71,7 +71,7 @@ async fn answer(consensus: &RaftConsensus, request: Request<h2::RecvStream>, mut
     Ok(())
 }
 
-/// Sets the row of server 1 to the key and value, and gives the gRPC status.
+/// Stores the key and value in the row of server 1 and returns the gRPC status.
 async fn put(consensus: &RaftConsensus, key: &[u8], value: &[u8]) -> &'static str {
     let mut text = String::with_capacity(2 * key.len() + value.len());
     for byte in key {

@@ -1,12 +1,13 @@
-//! The one message of etcd's gRPC the benchmark needs, by hand: `PutRequest { bytes key = 1; bytes value = 2; }`.
+//! A minimal codec for the only etcd gRPC message the benchmark needs: `PutRequest { bytes key = 1; bytes value = 2;
+//! }`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 pub const PATH: &str = "/etcdserverpb.KV/Put";
-/// gRPC's head of a message: not compressed, and its length.
+/// Size of the gRPC message header: the compression flag and the length.
 const HEAD: usize = 5;
 
-/// A put as one gRPC message.
+/// Encodes a put as one gRPC message.
 pub fn encode(key: &[u8], value: &[u8]) -> Bytes {
     let mut message = BytesMut::with_capacity(key.len() + value.len() + 16);
     message.put_bytes(0, HEAD);
@@ -25,7 +26,7 @@ pub fn encode(key: &[u8], value: &[u8]) -> Bytes {
     message.freeze()
 }
 
-/// Key and value of a put; `None` when it is not one.
+/// Decodes the key and value of a put. Returns `None` for any other message.
 pub fn decode(message: &[u8]) -> Option<(&[u8], &[u8])> {
     let (head, mut rest) = message.split_at_checked(HEAD)?;
     if u32::from_be_bytes(head[1..].try_into().ok()?) as usize != rest.len() {

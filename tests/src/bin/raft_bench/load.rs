@@ -1,4 +1,4 @@
-//! Puts in a closed loop: each of N writers waits for its answer before its next put.
+//! Closed-loop load: each of N writers waits for a response before sending its next put.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::etcd_wire;
 /// Connections the writers share.
 const CONNECTIONS: usize = 8;
 const VALUE: usize = 256;
-/// Load before the measured part, as a share of it.
+/// Warm-up time as a fraction of the measured time.
 const WARM_UP: f64 = 0.2;
-/// Longest wait for a connection.
+/// Connection timeout.
 const CONNECT: Duration = Duration::from_millis(300);
-/// When servers die: longest wait for one answer, and the pause before the next try.
+/// Timeout of one attempt in the failover benchmark. `RETRY_DELAY` is the pause before the next.
 const TRY: Duration = Duration::from_millis(100);
 const AGAIN: Duration = Duration::from_millis(2);
-/// Errors in a row at which a writer gives up.
+/// Number of errors after which a writer gives up.
 const ERRORS_MAX: u64 = 1000;
 
 type Client = SendRequest<Bytes>;
@@ -70,7 +70,7 @@ fn quantile(sorted: &[u32], q: f64) -> u32 {
     sorted.get(((sorted.len() as f64 * q) as usize).min(sorted.len().saturating_sub(1))).copied().unwrap_or(0)
 }
 
-/// Ticks of CPU time the processes have used.
+/// Total CPU time used by the processes, in clock ticks.
 fn ticks(pids: &[u32]) -> u64 {
     let used = |pid: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -80,10 +80,10 @@ fn ticks(pids: &[u32]) -> u64 {
     pids.iter().filter_map(used).sum()
 }
 
-/// One operation of a writer: its number, and a number no other operation has.
+/// One operation. The arguments are the writer's number and a unique sequence number.
 type Operation = Arc<dyn Fn(usize, u64) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>> + Send + Sync>;
 
-/// Puts at the first endpoint; CPU is that of `pids` together.
+/// Sends puts to the first endpoint. The reported CPU time is the total of `pids`.
 pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
     let endpoint: Arc<str> = endpoints.split(',').next().unwrap_or_default().into();
     let mut clients = Vec::new();
@@ -97,11 +97,11 @@ pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32])
     measure(operation, in_flight, seconds, pids).await
 }
 
-/// Scales workloads through the API of a server, each writer its own, with connections that are kept.
+/// Scales workloads through a server's REST API over keep-alive connections. Each writer scales its own workload.
 pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
     let context: serde_json::Value = serde_json::from_slice(&std::fs::read(credentials)?)?;
     let word = |name: &str| context[name].as_str().map(str::to_owned).with_context(|| format!("no `{name}` in {credentials}"));
-    let _ = rustls::crypto::ring::default_provider().install_default(); // the second call of a process finds it installed
+    let _ = rustls::crypto::ring::default_provider().install_default(); // fails harmlessly if already installed
     let certificates = reqwest::Certificate::from_pem_bundle(word("ca_pem")?.as_bytes())?;
     // HTTP/1.1: one request at a time on a connection, as most clients do.
     let http = reqwest::Client::builder().tls_certs_only(certificates).http1_only().build()?;
@@ -120,7 +120,7 @@ pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: 
     measure(operation, in_flight, seconds, pids).await
 }
 
-/// Runs the writers and prints what was measured.
+/// Runs the writers and prints the results.
 async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
     let begin = Instant::now() + Duration::from_secs_f64(seconds * WARM_UP);
     let end = begin + Duration::from_secs_f64(seconds);
@@ -158,7 +158,7 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
         errors += failed;
     }
     took.sort_unstable();
-    // SAFETY: no arguments to get wrong.
+    // SAFETY: sysconf takes no pointers.
     let tick_us = 1e6 / unsafe { libc::sysconf(libc::_SC_CLK_TCK) } as f64;
     println!(
         "{}",
@@ -174,8 +174,8 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
     Ok(())
 }
 
-/// Writes while somebody kills servers, and prints the longest time without an acknowledged put. A writer whose put
-/// is not answered in time goes to the next endpoint.
+/// Measures failover: writes while the caller kills servers, and prints the longest gap between acknowledged puts. A
+/// writer whose put times out moves to the next endpoint.
 pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Result<()> {
     let endpoints: Arc<Vec<String>> = Arc::new(endpoints.split(',').map(str::to_owned).collect());
     let (start, end) = (Instant::now(), Instant::now() + Duration::from_secs_f64(seconds));
@@ -227,7 +227,7 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
         puts += more;
         errors += failed;
     }
-    // An end without acknowledgements is a gap too.
+    // The time since the last acknowledgement also counts as a gap.
     let silent = (start.elapsed().as_micros() as u64).saturating_sub(last.load(Ordering::Relaxed));
     let longest = longest.load(Ordering::Relaxed).max(silent);
     println!("{}", json!({ "puts": puts, "errors": errors, "gap_ms": longest as f64 / 1000.0 }));

@@ -1,15 +1,15 @@
-//! What `scripts/bench raft` measures with: one process a server, one for the load.
+//! The benchmark program for `scripts/bench raft`. Each server and the load generator run as separate processes.
 //!
 //! ```text
-//! optimus-raft-bench certs DIR N                     the authority and N servers' certificates
-//! optimus-raft-bench node DIR CERTS ID PEERS DOOR    one server; PEERS and DOOR are lists of addresses, one a server
+//! optimus-raft-bench certs DIR N                     creates a CA and certificates for N servers
+//! optimus-raft-bench node DIR CERTS ID PEERS DOOR    runs one server; PEERS (Raft) and DOOR (gRPC) list one address per server
 //! optimus-raft-bench load ENDPOINTS IN_FLIGHT SECONDS [PID...]
 //! optimus-raft-bench api  WORKLOADS_URL CREDENTIALS IN_FLIGHT SECONDS [PID...]
 //! optimus-raft-bench gap  ENDPOINTS IN_FLIGHT SECONDS
 //! optimus-raft-bench disk DIR SECONDS append|fallocate|written
 //! ```
-//! `load` and `gap` speak etcd's gRPC, and so does a node: both sides are measured by the same client with the same
-//! messages. Each operation is a request of its own with an answer of its own.
+//! `load`, `gap` and `node` use etcd's gRPC protocol, so Optimus and etcd are measured by the same client with the same
+//! messages. Each operation is a separate request with its own response.
 
 mod certs;
 mod disk;

@@ -1,4 +1,4 @@
-//! One server: the product's consensus, store, state and peers, with etcd's put for a front door.
+//! A benchmark server: the production consensus, store, state and peer code behind etcd's Put call.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -20,16 +20,16 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{certs, door};
 
-/// Longest wait for a leader at the start.
+/// Timeout for the first leader election.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Serves until it is killed. Says on its output when it begins to lead; SIGUSR1 makes it hand leadership over.
+/// Serves until killed and prints each change of leadership. SIGUSR1 triggers a leadership transfer.
 pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, doors: &str) -> anyhow::Result<()> {
     let addresses: Vec<SocketAddr> = peers.split(',').map(str::parse).collect::<Result<_, _>>()?;
     let doors: Vec<SocketAddr> = doors.split(',').map(str::parse).collect::<Result<_, _>>()?;
     let own = |list: &[SocketAddr]| list.get(id as usize - 1).copied().context("no address for this server");
     let (settings, shown) = certs::load(certs, id, addresses.len() as u64)?;
-    // As the product has it: consensus and QUIC on a runtime of their own, the front door on that of the process.
+    // As in production, consensus and QUIC get a dedicated runtime, and the client API uses the main one.
     let home = Home::new("consensus")?;
     let calls = {
         let _home = home.enter();
@@ -69,15 +69,15 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, doors: &str) -> 
     announce(node).await
 }
 
-/// A timer on the runtime of the process, where the product's loops always have some. Without any, tokio wakes a thread for
-/// each new one, and every put has two.
+/// Keeps a timer pending on the main runtime, as the production loops always do. Without one, Tokio wakes a thread for
+/// each new timer, and every put creates two.
 async fn tick() {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// The row that every put changes.
+/// Creates the server row that every put updates.
 async fn admit(node: &RaftNode<CoreMachine>) -> anyhow::Result<()> {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -94,7 +94,7 @@ pub fn facts(value: String) -> ServerFacts {
     ServerFacts { name: String::new(), address: String::new(), api: String::new(), version: value, level: u32::MAX }
 }
 
-/// The wall clock, as the product's own proposals carry it.
+/// The wall clock that production proposals are stamped with.
 pub struct HostTime;
 
 impl HostTime {

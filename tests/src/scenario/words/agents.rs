@@ -1,4 +1,4 @@
-//! What copies do, and what agents say of them.
+//! Steps that script the behaviour of replicas and agents.
 
 use anyhow::Context;
 use optimus_core::state::Command;
@@ -82,7 +82,7 @@ pub const VOCABULARY: Vocabulary = Vocabulary::words(&[
     },
 ]);
 
-/// `web@2`
+/// Parses a release reference such as `web@2`.
 fn release(text: &str) -> anyhow::Result<(String, u64)> {
     let (name, number) = text.split_once('@').context("a release is written web@2")?;
     Ok((name.to_owned(), number.parse().context("a release is written web@2")?))

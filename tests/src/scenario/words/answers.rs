@@ -1,4 +1,4 @@
-//! What a user's command was answered.
+//! Steps that check the response to a user command.
 
 use anyhow::{Context, bail};
 use optimus_core::state::Applied;

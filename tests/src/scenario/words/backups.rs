@@ -1,4 +1,4 @@
-//! When data is saved. What is saved, and how, is no matter of the control plane.
+//! Steps for backup scheduling. The control plane decides only when to back up, not what or how.
 
 use anyhow::Context;
 use optimus_common::RunId;

@@ -1,4 +1,4 @@
-//! Which copies there are, where, and what became of them.
+//! Steps that check the number, placement and status of replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 

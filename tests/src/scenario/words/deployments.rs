@@ -1,4 +1,4 @@
-//! Deployments: their phase and why.
+//! Steps that check the phase and reason of deployments.
 
 use anyhow::Context;
 use optimus_common::api::v1::{Deployment, DeploymentPhase};
@@ -14,7 +14,7 @@ pub const VOCABULARY: Vocabulary = Vocabulary::words(&[
         kind: Kind::Check,
         help: "of the newest one: `running`, `succeeded`, `failed`, `rolling-back`, `rolled-back`, `superseded`",
         run: |world, args| match (deployment(world, args.get("NAME")?)?.phase, args.get("PHASE")?) {
-            // Any phase on its way forward.
+            // `running` matches any phase of a forward rollout.
             (phase, "running") if phase.is_forward() => Ok(()),
             (phase, wanted) => same(&phase_name(phase), wanted),
         },

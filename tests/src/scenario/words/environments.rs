@@ -1,4 +1,4 @@
-//! The environment of all workloads: who it lets in, and when.
+//! Steps for environment rules: approvals, limits and deploy freezes.
 
 use optimus_common::environment::{EnvironmentRules, FrozenUntil};
 use optimus_common::{DeploymentId, Span};

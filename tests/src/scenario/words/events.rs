@@ -1,4 +1,4 @@
-//! What was recorded for people.
+//! Steps that check recorded events.
 
 use anyhow::ensure;
 use optimus_core::view;

@@ -1,4 +1,4 @@
-//! Time, and whose turn it is.
+//! Steps that advance time and control when the leader and the agents act.
 
 use anyhow::{Context, ensure};
 use optimus_common::Span;

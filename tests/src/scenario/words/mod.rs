@@ -1,8 +1,8 @@
-//! The sentences of the language, a file per topic.
+//! The step definitions of the scenario language, with one file per topic.
 //!
-//! To add sentences: write `words/TOPIC.rs` with a `pub const VOCABULARY: Vocabulary`, and add it to [`ALL`] below. A
-//! [`Word`] has a pattern, when it may be used, a line of help and a function; of several patterns that fit a line, the one
-//! with the most words in common is meant. Settings (`copies=3` of a workload, `cpu=2` of a node) are added the same way.
+//! To add steps, write `steps/TOPIC.rs` with a `pub const VOCABULARY: Vocabulary` and add it to [`ALL`]. A [`StepDef`]
+//! has a pattern, a kind, a line of help and a function. If several patterns match a line, the one with the most
+//! literal words wins. Settings, such as `copies=3` for a workload or `cpu=2` for a node, are added in the same way.
 
 mod agents;
 mod answers;
@@ -30,7 +30,7 @@ use super::agents::BEHAVIOURS;
 use super::parse::{self, Args, Section, Token};
 use super::world::World;
 
-/// Every topic, in the order in which `scenario --words` shows them.
+/// All topics, in the order that `scenario --words` lists them.
 const ALL: &[(&str, Vocabulary)] = &[
     ("nodes", nodes::VOCABULARY),
     ("workloads", workloads::VOCABULARY),
@@ -49,7 +49,7 @@ const ALL: &[(&str, Vocabulary)] = &[
     ("events", events::VOCABULARY),
 ];
 
-/// What a topic adds to the language.
+/// The steps and settings that one topic adds to the language.
 pub struct Vocabulary {
     pub words: &'static [Word],
     /// `node host-1 KEY=VALUE`
@@ -64,9 +64,9 @@ impl Vocabulary {
     }
 }
 
-/// One sentence.
+/// The definition of one step.
 pub struct Word {
-    /// See [`parse::matches`] for how it is read.
+    /// See [`parse::matches`] for the syntax.
     pub pattern: &'static str,
     pub kind: Kind,
     pub help: &'static str,
@@ -75,20 +75,20 @@ pub struct Word {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Something is done: under `given` and `when`.
+    /// An action, allowed under `given` and `when`.
     Act,
-    /// Something must be so: under `then`.
+    /// An assertion, allowed under `then`.
     Check,
 }
 
-/// `key=value` of a node or workload.
+/// A `key=value` setting of a node or workload.
 pub struct Setting<T> {
     pub key: &'static str,
     pub help: &'static str,
     pub set: fn(&mut T, &str) -> anyhow::Result<()>,
 }
 
-/// Does what a line says.
+/// Runs one scenario line.
 pub fn run(world: &mut World, section: Option<Section>, line: &str) -> anyhow::Result<()> {
     let (word, args) = find(&parse::tokens(line)?)?;
     match (word.kind, section) {
@@ -110,7 +110,7 @@ fn find(line: &[Token]) -> anyhow::Result<(&'static Word, Args)> {
     Ok((word, args))
 }
 
-/// The sentences that share most words with a line nobody understands.
+/// Suggests the patterns that share the most words with an unrecognized line.
 fn hint(line: &[Token]) -> String {
     let shared = |word: &&Word| word.pattern.split_whitespace().filter(|p| line.iter().any(|t| t.text == *p)).count();
     let words = || ALL.iter().flat_map(|(_, vocabulary)| vocabulary.words);
@@ -122,7 +122,7 @@ fn hint(line: &[Token]) -> String {
     format!("; the nearest: {}", near.join(", "))
 }
 
-/// Applies settings that are found in the tables of any topic.
+/// Applies settings, looking each key up in the tables of all topics.
 fn set<T: 'static>(
     what: &str,
     target: &mut T,
@@ -144,7 +144,7 @@ pub(super) fn set_workload(spec: &mut WorkloadSpec, settings: &[(&str, &str)]) -
     set("workload", spec, ALL.iter().flat_map(|(_, v)| v.workload), settings)
 }
 
-/// The whole language as text.
+/// Formats the reference of all steps and settings.
 pub fn list() -> String {
     let mut text = String::new();
     let mut row = |left: &str, right: &str| {
@@ -186,7 +186,7 @@ pub fn list() -> String {
     text.trim_start().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// A slot list: `all`, `3`, `0,2`, `2-9`.
+/// Parses a slot list: `all`, `3`, `0,2` or `2-9`.
 fn slots(text: &str, of: u32) -> anyhow::Result<Vec<u32>> {
     if text == "all" {
         return Ok((0..of).collect());

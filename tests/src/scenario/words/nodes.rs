@@ -1,4 +1,4 @@
-//! Hosts: joining, going down, coming back, leaving.
+//! Steps for the node lifecycle: joining, going down, reconnecting and removal.
 
 use anyhow::Context;
 use optimus_common::join_token::Role;

@@ -1,4 +1,4 @@
-//! Daemons, runs of jobs, and nodes that are emptied.
+//! Steps for daemons, job runs and node drains.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What workloads ask of nodes, what nodes have, and what operators set of both: quotas, pools, volumes.
+//! Steps for placement: workload constraints, node resources, quotas, pools and volumes.
 
 use anyhow::{Context, bail};
 use optimus_common::protocol::{DeviceGroup, NodeFacts};
@@ -322,7 +322,7 @@ const WORKLOAD: &[Setting<WorkloadSpec>] = &[
     },
 ];
 
-/// Adds what a text says to a list, or empties the list.
+/// Parses `text` and appends it to the list. `none` clears the list.
 fn add<T: std::str::FromStr<Err: std::fmt::Display>>(list: &mut Vec<T>, text: &str) -> anyhow::Result<()> {
     if text == "none" {
         list.clear();

@@ -1,4 +1,4 @@
-//! How releases take over, and what people ask of a deployment.
+//! Steps for rollout strategies and deployment actions such as promote, pause and rollback.
 
 use anyhow::{Context, bail};
 use optimus_common::spec::{Amount, CanaryStep, Disconnect, Keep, Strategy, WorkloadSpec};

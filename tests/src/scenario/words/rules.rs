@@ -1,4 +1,4 @@
-//! Rules that hold after every single command from here to the end.
+//! Steps that add standing rules: invariants checked after every later command.
 
 use super::super::world::Rule;
 use super::{Kind, Vocabulary, Word};

@@ -1,4 +1,4 @@
-//! Secrets, as far as the state knows them: sealed.
+//! Steps for secrets. The state holds only sealed values, so these steps use dummy ciphertext.
 
 use anyhow::Context;
 use optimus_common::spec::{ConfigFile, OnChange};

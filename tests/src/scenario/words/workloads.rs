@@ -1,4 +1,4 @@
-//! What users ask for.
+//! Steps that deploy, scale, stop and inspect workloads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ const WORDS: &[Word] = &[
                 "restart" => Command::Restart { key: key(name)?, deployment: DeploymentId(world.next_id()) },
                 other => bail!("no request `{other}`"),
             };
-            // As the API does it: the digest is that of the body, which a retry repeats.
+            // As in the API, the digest covers the request body, so a retry has the same digest.
             let digest = format!("{verb} {name} {settings:?}").into_bytes();
             let id = RequestId(Uuid::from_u128(number_of(args.get("ID")?)));
             world.answer = Some(world.propose(Proposal { at: world.now, request: Some((id, digest)), command }));
@@ -281,7 +281,7 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
     },
 ];
 
-/// What a workload is unless the scenario says otherwise.
+/// The default workload spec of scenarios.
 fn spec() -> WorkloadSpec {
     WorkloadSpec {
         kind: optimus_common::spec::Kind::Service,
