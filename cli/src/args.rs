@@ -1,4 +1,4 @@
-//! The command line.
+//! Top-level command-line definition.
 
 use clap::{Args, Parser, Subcommand};
 
@@ -10,7 +10,7 @@ use crate::commands::{
 };
 use crate::output::ColorChoice;
 
-/// Runs your software on your own hosts.
+/// Deploy and run workloads on your own hosts
 #[derive(Debug, Parser)]
 #[command(
     name = "optimus",
@@ -29,17 +29,17 @@ pub struct Cli {
     pub verb: Verb,
 }
 
-/// What every verb takes.
+/// Options accepted by every command.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Cluster to talk to, by the name of its context (before OPTIMUS_CONTEXT)
+    /// Name of the context (cluster) to use; overrides OPTIMUS_CONTEXT
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Print API objects as JSON; streams print one object a line
+    /// Print API objects as JSON; streams print one object per line
     #[arg(long, global = true)]
     pub json: bool,
-    /// When to colour
+    /// When to use colour
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub color: ColorChoice,
 }
@@ -49,203 +49,203 @@ pub enum Verb {
     /// Run a server and an agent on this machine
     #[command(before_help = dev::EXAMPLES)]
     Dev(dev::Args),
-    /// Run a server of the control plane
+    /// Run a control plane server
     #[command(before_help = server::EXAMPLES)]
     Server(server::Args),
-    /// Run the agent of this host
+    /// Run the agent on this host
     #[command(before_help = agent::EXAMPLES)]
     Agent(agent::Args),
-    /// Write an optimus.toml for the project that is here
+    /// Create an optimus.toml for the project in this directory
     #[command(before_help = init::EXAMPLES)]
     Init(init::Args),
-    /// Write an optimus.toml of a compose file, a Procfile or a Nomad job
+    /// Convert a compose file, Procfile or Nomad job to an optimus.toml
     #[command(before_help = import::EXAMPLES)]
     Import(import::Args),
-    /// Check a project file without a server
+    /// Validate a project file without a server
     #[command(before_help = validate::EXAMPLES)]
     Validate(validate::Args),
-    /// Deploy a project file and wait until its copies are ready
+    /// Deploy a project file and wait until its replicas are ready
     #[command(before_help = deploy::EXAMPLES)]
     Deploy(deploy::Args),
-    /// Show what a deploy would do, where and why
+    /// Preview the changes and placements of a deploy
     #[command(before_help = plan::EXAMPLES)]
     Plan(plan::Args),
-    /// Show the cluster and its workloads
+    /// Show the status of the cluster and its workloads
     #[command(before_help = status::EXAMPLES)]
     Status(status::Args),
-    /// List copies
+    /// List replicas
     #[command(before_help = ps::EXAMPLES)]
     Ps(ps::Args),
-    /// Show what copies and hosts use, those that use most first
+    /// Show resource usage of replicas and nodes, highest first
     #[command(before_help = top::EXAMPLES)]
     Top(top::Args),
-    /// Print what workloads print
+    /// Show the logs of workloads
     #[command(before_help = logs::EXAMPLES)]
     Logs(logs::Args),
-    /// Set how many copies of a workload run
+    /// Set the number of replicas of a workload
     #[command(before_help = scale::EXAMPLES)]
     Scale(scale::Args),
-    /// Run a command in a copy, with a terminal if you have one
+    /// Run a command in a replica, with a TTY when run from a terminal
     #[command(before_help = exec::EXAMPLES)]
     Exec(exec::Args),
-    /// Run one of the commands that a workload's project file names
+    /// Run an action defined in a workload's project file
     #[command(before_help = exec::ACTION_EXAMPLES)]
     Action(exec::ActionArgs),
-    /// Reach a port of a copy from this machine
+    /// Forward a local port to a replica
     #[command(before_help = forward::EXAMPLES)]
     PortForward(forward::Args),
-    /// Copy files into a copy, or out of it
+    /// Copy files to or from a replica
     #[command(before_help = cp::EXAMPLES)]
     Cp(cp::Args),
-    /// Send the main process of a copy a signal
+    /// Send a signal to the main process of a replica
     #[command(before_help = signal::EXAMPLES)]
     Signal(signal::Args),
-    /// Replace all copies of a workload, a few at a time
+    /// Replace all replicas of a workload in a rolling restart
     #[command(before_help = restart::EXAMPLES)]
     Restart(restart::Args),
     /// List deployments, or show one
     #[command(before_help = deployments::EXAMPLES)]
     Deployments(deployments::Args),
-    /// List the releases of a workload, or print the file one came from
+    /// List the releases of a workload, or print the project file of one
     #[command(before_help = releases::EXAMPLES)]
     Releases(releases::Args),
-    /// Let canaries or a second set take over, or bring releases from one environment to another
+    /// Promote canaries or a blue/green set, or promote releases to another environment
     #[command(before_help = promote::EXAMPLES)]
     Promote(promote::Args),
-    /// Let a deployment begin that waits for an approval or the end of a freeze
+    /// Approve a deployment that is waiting for approval or for a freeze to end
     #[command(before_help = steer::APPROVE)]
     Approve(steer::Args),
-    /// Move nothing more of a deployment for now
+    /// Pause a deployment
     #[command(before_help = steer::PAUSE)]
     Pause(steer::Args),
-    /// Go on with a paused deployment
+    /// Resume a paused deployment
     #[command(before_help = steer::RESUME)]
     Resume(steer::Args),
-    /// Call a deployment off: the release before stays
+    /// Abort a deployment and keep the previous release
     #[command(before_help = steer::ABORT)]
     Abort(steer::Args),
-    /// Try the release once more whose deployment failed
+    /// Retry a failed deployment
     #[command(before_help = steer::RETRY)]
     Retry(steer::Args),
-    /// Go back to the release that ran before
+    /// Roll back to the previous release
     #[command(before_help = steer::ROLLBACK)]
     Rollback(steer::RollbackArgs),
-    /// Stop all copies of a workload; it stays known
+    /// Stop all replicas of a workload without removing it
     #[command(before_help = stop::EXAMPLES)]
     Stop(stop::Args),
-    /// Stop a workload and forget it
+    /// Stop and remove a workload
     #[command(before_help = rm::EXAMPLES)]
     Rm(rm::Args),
-    /// Start a run of a job and wait for its end
+    /// Run a job and wait for it to finish
     #[command(before_help = run::EXAMPLES)]
     Run(run::Args),
     /// List the runs of a job, or cancel one
     #[command(before_help = runs::EXAMPLES)]
     Runs(runs::Args),
-    /// List jobs, when they run next and how they last ended
+    /// List jobs with their next run and last result
     #[command(before_help = jobs::EXAMPLES)]
     Jobs(jobs::Args),
-    /// Say why a copy or workload is as it is, or what a field or error code means
+    /// Explain the state of a replica or workload, or describe a field or error code
     #[command(before_help = explain::EXAMPLES)]
     Explain(explain::Args),
-    /// List, label, cordon and drain hosts, or let new ones in
+    /// List, label, cordon and drain nodes, and create join tokens
     #[command(before_help = nodes::EXAMPLES, visible_alias = "node")]
     Nodes(nodes::Args),
-    /// List pools of hosts, and set how copies are laid out in them
+    /// List node pools and set their placement strategy
     #[command(before_help = pool::EXAMPLES)]
     Pool(pool::Args),
-    /// List and set what projects and environments may reserve
+    /// Manage resource quotas of projects and environments
     #[command(before_help = quota::EXAMPLES)]
     Quota(quota::Args),
-    /// Set secrets, list and remove them; nobody reads them back
+    /// Set, list and remove secrets; values cannot be read back
     #[command(before_help = secret::EXAMPLES)]
     Secret(secret::Args),
-    /// Show the configuration files that copies get
+    /// Show the config files delivered to replicas
     #[command(before_help = config::EXAMPLES)]
     Config(config::Args),
-    /// List projects, with what there is of each
+    /// List projects with a summary of each
     #[command(before_help = projects::EXAMPLES)]
     Projects(projects::Args),
-    /// List environments, set their rules, compare them
+    /// List, configure and compare environments
     #[command(before_help = env::EXAMPLES)]
     Env(env::Args),
-    /// List volumes, create and remove them
+    /// List, create and remove volumes
     #[command(before_help = volume::EXAMPLES)]
     Volume(volume::Args),
-    /// Back up the data of workloads, look into backups and restore them
+    /// Create, browse and restore backups of workload data
     #[command(before_help = backup::EXAMPLES)]
     Backup(backup::Args),
-    /// Hand the log of changes of a database to the agent, file by file
+    /// Archive database WAL segments
     #[command(before_help = wal::EXAMPLES)]
     Wal(wal::Args),
-    /// List builds, follow what one prints, call one off
+    /// List builds, follow their logs, or cancel one
     #[command(before_help = builds::EXAMPLES)]
     Builds(builds::Args),
-    /// Read and write backups; the agent starts it
+    /// Read and write backups (started by the agent)
     #[command(hide = true, before_help = "Examples:\n  optimus backup --help       is what people use")]
     BackupWorker {
-        /// Let go the control groups named here, in JSON, once standard input ends
+        /// Thaw these cgroups (given as JSON) when standard input closes
         #[arg(long, value_name = "SWITCHES")]
         thaw: Option<String>,
-        /// Let another node into the repository in this directory
+        /// Serve the repository in this directory to another node
         #[arg(long, value_name = "DIR", conflicts_with = "thaw")]
         keep: Option<std::path::PathBuf>,
-        /// Keep the changes of the databases that standard input names, until that ends
+        /// Continuously archive changes of the databases named on standard input, until it closes
         #[arg(long, conflicts_with_all = ["thaw", "keep"])]
         follow: bool,
     },
-    /// Move copies to even out the hosts, within a budget
+    /// Move replicas to balance load across nodes, within a budget
     #[command(before_help = rebalance::EXAMPLES)]
     Rebalance(rebalance::Args),
-    /// Look at the servers of the control plane, add and remove them, export, restore and recover their state
+    /// Manage control plane servers, and export, restore or recover cluster state
     #[command(before_help = cluster::EXAMPLES)]
     Cluster(cluster::Args),
     /// Log in as a user
     #[command(before_help = login::LOGIN)]
     Login(login::Args),
-    /// End your session here
+    /// Log out and end your session
     #[command(before_help = login::LOGOUT)]
     Logout(login::Bare),
-    /// Say who you are and what you may do
+    /// Show the current user and their permissions
     #[command(before_help = login::WHOAMI)]
     Whoami(login::Bare),
-    /// List the clusters this machine knows, choose one, set its project and environment
+    /// List and switch contexts, and set their default project and environment
     #[command(before_help = context::EXAMPLES)]
     Context(context::Args),
-    /// Manage users, roles, API keys and sessions, and ask who may do what
+    /// Manage access control (RBAC): users, roles, API keys and sessions
     #[command(before_help = access::EXAMPLES)]
     Access(access::Args),
-    /// Read who changed what, check that log and export it
+    /// View, verify and export the audit log
     #[command(before_help = audit::EXAMPLES)]
     Audit(audit::Args),
-    /// Have other programs told of what happens: a chat, a pager
+    /// Manage webhooks that send events to chat, pagers and other services
     #[command(before_help = webhooks::EXAMPLES)]
     Webhooks(webhooks::Args),
-    /// Ask the API for anything, with your credential
+    /// Make an authenticated API request
     #[command(before_help = api::EXAMPLES)]
     Api(api::Args),
-    /// Print a link that opens the web console, logged in
+    /// Print a login link for the web console
     #[command(before_help = console::EXAMPLES)]
     Console(console::Args),
-    /// Print what happened
+    /// Show cluster events
     #[command(before_help = events::EXAMPLES)]
     Events(events::Args),
-    /// Write down what somebody needs to see who is to help, without secrets
+    /// Create a support bundle, without secrets
     #[command(before_help = support_bundle::EXAMPLES)]
     SupportBundle(support_bundle::Args),
-    /// Print the version of this program and of the server
+    /// Show the client and server versions
     #[command(before_help = version::EXAMPLES)]
     Version(version::Args),
-    /// Serve a directory of files to browsers
+    /// Serve static files from a directory
     #[command(before_help = serve::EXAMPLES)]
     Serve(serve::Args),
-    /// Copy the one jar of a directory that runs; a step of builds of Java
+    /// Copy the one executable jar from a directory (a step of Java builds)
     #[command(hide = true)]
     PickJar(pick_jar::Args),
-    /// Print completions for a shell
+    /// Generate shell completions
     #[command(before_help = completion::EXAMPLES)]
     Completion(completion::Args),
-    /// Print help for a verb or a topic
+    /// Show help for a command or topic
     #[command(before_help = help::EXAMPLES)]
     Help(help::Args),
 }

@@ -1,7 +1,7 @@
-//! Talking to the API: one place for TLS, timeouts, retries and what an answer's status means.
+//! HTTP client for the API: TLS, timeouts, retries and the mapping of status codes to errors.
 //!
-//! Every request is bounded in time and size. A write carries an `Idempotency-Key`, so repeating it
-//! after a lost answer or a 503 has one effect.
+//! Every request is bounded in time and size. Writes carry an `Idempotency-Key`, so a retry after a lost response or a
+//! 503 takes effect only once.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,55 +21,55 @@ use crate::renewal::Renewal;
 use crate::socket::{self, FromCopy, ToCopy};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for an ordinary answer.
+/// Timeout of an ordinary request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// What a long poll asks the server to wait, and how much longer we wait for its answer.
+/// Wait time requested for a long poll, and the extra time the client allows for the response.
 pub const LONG_POLL: Duration = Duration::from_secs(5);
 const LONG_POLL_SLACK: Duration = Duration::from_secs(15);
-/// A stream that sends nothing, not even a heartbeat, for this long is taken for dead.
+/// A stream that sends nothing, not even a heartbeat, for this long is considered dead.
 pub const STREAM_IDLE: Duration = Duration::from_secs(60);
-/// Tries of one request, and how long they may take together.
+/// Maximum attempts per request, and the total time they may take.
 const TRIES_MAX: u32 = 6;
 const TRIES_FOR: Duration = Duration::from_secs(20);
-/// Longest wait for the newest state of who only looks, before what the server last knew is shown instead.
+/// Time a read-only command waits for a consistent read before it falls back to a stale one.
 const FRESH_WITHIN: Duration = Duration::from_secs(3);
-/// Longest `Retry-After` obeyed.
+/// Upper bound on the `Retry-After` delay.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
-/// Largest answer and longest line of a stream.
+/// Maximum sizes of a response body and of one line of a stream.
 const BODY_MAX: usize = 64 << 20;
 const LINE_MAX: usize = 1 << 20;
-/// Most objects of a list gathered by [`Client::list`].
+/// Maximum number of objects that [`Client::list`] collects.
 const LIST_MAX: usize = 100_000;
 
-/// A connection to one cluster.
+/// API client for one cluster.
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
     base: Url,
     ca_pem: String,
     token: String,
-    /// Of a user who logged in.
+    /// Refreshes the access token. Set only for a logged-in user.
     renewal: Option<Arc<Renewal>>,
-    /// SHA-256 of the first CA trusted.
+    /// SHA-256 fingerprint of the first trusted CA certificate.
     ca_sha256: Option<String>,
-    /// Whether reads are answered from what the server knows, leader or not.
+    /// Allows stale reads, which a server answers from its own state even without a leader.
     stale: bool,
-    /// The way for root on the server's host: a socket, without TLS or a credential.
+    /// Unix socket for root on the server's host. It needs neither TLS nor a credential.
     local: Option<PathBuf>,
 }
 
-/// An answer and what its headers say.
+/// A decoded response body with metadata from the headers.
 #[derive(Debug)]
 pub struct Answer<T> {
     pub value: T,
-    /// State index the answer was made at (`Optimus-Index`).
+    /// State index at which the response was produced (`Optimus-Index`).
     pub index: Option<u64>,
-    /// How old the answer to a stale read is (`Optimus-Staleness`).
+    /// Age of the data in a stale read (`Optimus-Staleness`).
     pub staleness: Option<String>,
     pub request_id: Option<String>,
 }
 
-/// One request before it is sent.
+/// Parameters of a request, kept so that it can be retried.
 struct Ask<'a> {
     method: Method,
     path: &'a str,
@@ -77,14 +77,16 @@ struct Ask<'a> {
     body: Option<Vec<u8>>,
     timeout: Duration,
     ndjson: bool,
-    /// The body is a file's bytes, not JSON.
+    /// The body is raw bytes, not JSON.
     bytes: bool,
     what: &'a str,
 }
 
 impl Client {
+    /// Creates a client for the cluster of `context`.
+    ///
     /// # Errors
-    /// Exit code 2 when the URL or the CA cannot be used.
+    /// Exit code 2 if the URL or the CA certificate is invalid.
     pub fn new(context: &Context) -> Result<Self, Failure> {
         let bad = unusable;
         let base = Url::parse(&context.url).map_err(|error| bad(format!("`{}` is not a URL: {error}", context.url)))?;
@@ -95,7 +97,7 @@ impl Client {
             return Err(bad("the token holds characters that no token has".into()));
         }
         let (renewal, ca_sha256) = (Renewal::of(context).map(Arc::new), ca_sha256(&context.ca_pem));
-        // Somebody else on the host, or the server stopped: then its address tells.
+        // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
         let local = context.local().map(Path::to_path_buf);
         let http = match &local {
             Some(socket) => connections(|builder| builder.https_only(false).tls_certs_only([]).unix_socket(socket.as_path()))?,
@@ -104,17 +106,17 @@ impl Client {
         Ok(Client { http, base, ca_pem: context.ca_pem.clone(), token: context.token.clone(), renewal, ca_sha256, stale: false, local })
     }
 
-    /// Whether it speaks as root of the server's host.
+    /// Returns whether requests go over the local socket, as root of the server's host.
     pub fn is_root(&self) -> bool {
         self.local.is_some()
     }
 
-    /// What somebody who has never talked to this cluster needs, to know it when he does.
+    /// Returns the CA fingerprint, which a new user needs to verify the cluster on first connection.
     pub fn ca_sha256(&self) -> Option<&str> {
         self.ca_sha256.as_deref()
     }
 
-    /// Whether it was made of this context.
+    /// Returns whether this client was created from `context`.
     pub fn is_of(&self, context: &Context) -> bool {
         let same = self.token == context.token || (self.renewal.is_some() && context.login.is_some());
         same && Url::parse(&context.url).is_ok_and(|url| url == self.base)
@@ -125,13 +127,13 @@ impl Client {
         self.base.as_str().trim_end_matches('/')
     }
 
-    /// `what` names the intention in errors: `cannot list workloads`.
+    /// Sends a `GET`. `what` is the headline of any error, such as `cannot list workloads`.
     pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Answer<T>, Failure> {
         self.answer(Ask { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what }).await
     }
 
-    /// The same, or what the server last knew if no leader is found within [`FRESH_WITHIN`]: then the client that comes with
-    /// the answer goes on reading so. Only for paths with `consistency`.
+    /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
+    /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
     pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<(Client, Answer<T>), Failure> {
         let refused = match tokio::time::timeout(FRESH_WITHIN, self.get(path, &[], what)).await {
             Ok(Ok(answer)) => return Ok((self.clone(), answer)),
@@ -144,7 +146,7 @@ impl Client {
         Ok((stale, answer))
     }
 
-    /// A `GET` that the server answers on a change after `index`, or after [`LONG_POLL`].
+    /// Sends a long poll. The server responds on the first change after `index`, or after [`LONG_POLL`].
     pub async fn get_changed<T: DeserializeOwned>(&self, path: &str, index: u64, what: &str) -> Result<Answer<T>, Failure> {
         let query = [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL.as_secs()))];
         let timeout = LONG_POLL + LONG_POLL_SLACK;
@@ -191,7 +193,7 @@ impl Client {
         .await
     }
 
-    /// A `PUT` of bytes.
+    /// Sends a `PUT` with a raw body.
     pub async fn put_bytes<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -207,19 +209,19 @@ impl Client {
         self.delete_with(path, &[], what).await
     }
 
-    /// The same, with more to say.
+    /// Sends a `DELETE` with query parameters.
     pub async fn delete_with<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Answer<T>, Failure> {
         self.answer(Ask { method: Method::DELETE, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what })
             .await
     }
 
-    /// A `DELETE` that is answered with nothing.
+    /// Sends a `DELETE` whose response has no body.
     pub async fn delete_empty(&self, path: &str, what: &str) -> Result<(), Failure> {
         let ask = Ask { method: Method::DELETE, path, query: &[], body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what };
         self.send(&ask).await.map(drop)
     }
 
-    /// All pages of a collection, as one page.
+    /// Fetches all pages of a collection and merges them into one.
     pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Page<T>, Failure> {
         let mut query: Vec<(&str, String)> = query.to_vec();
         query.push(("page_size", PAGE_MAX.to_string()));
@@ -242,15 +244,15 @@ impl Client {
         Ok(all)
     }
 
-    /// A stream of JSON lines.
+    /// Opens a stream of JSON lines.
     pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Lines, Failure> {
         let ask = Ask { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
         let response = self.send(&ask).await?;
         Ok(Lines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
     }
 
-    /// A `POST` whose answer is a file: hands its pieces to `sink`. An error, also of a broken answer, means the file is
-    /// not whole. Gives the index it was made at.
+    /// Sends a `POST` and passes the chunks of the response to `sink`. Returns the state index of the response. After
+    /// any error, including an interrupted response, the file is incomplete.
     pub async fn download(
         &self,
         path: &str,
@@ -276,7 +278,7 @@ impl Client {
         }
     }
 
-    /// Any request, sent once; the pieces of its answer go to `sink`.
+    /// Sends an arbitrary request without retries and passes the chunks of the response to `sink`.
     pub async fn raw(
         &self,
         method: Method,
@@ -328,7 +330,7 @@ impl Client {
         Ok(Answer { value, index, staleness, request_id })
     }
 
-    /// Sends until there is an answer other than "not now"; a refusal comes back as the failure it means.
+    /// Sends a request, retrying transient failures. An error response is converted to a [`Failure`].
     async fn send(&self, ask: &Ask<'_>) -> Result<Response, Failure> {
         let started = Instant::now();
         let key = uuid::Uuid::now_v7().to_string();
@@ -337,7 +339,7 @@ impl Client {
         loop {
             tries += 1;
             let again = tries < TRIES_MAX && started.elapsed() < TRIES_FOR;
-            // The time limit covers the headers here; bodies and streams have limits of their own.
+            // This timeout covers only the headers; bodies and streams have their own.
             let token = self.token().await?;
             let sent = tokio::time::timeout(ask.timeout, self.request(ask, &key, &token).send()).await;
             let pause = match sent {
@@ -349,7 +351,7 @@ impl Client {
                 }
                 Ok(Err(error)) => return Err(unreachable(self.url(), cause(&error)).doing(ask.what)),
                 Ok(Ok(response)) if response.status().is_success() => return Ok(response),
-                // The key that signed our token may have been replaced before its time.
+                // The key that signed the token may have been replaced early, so refresh the token once.
                 Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.renewal.is_some() && !renewed => {
                     renewed = true;
                     if let Some(renewal) = &self.renewal {
@@ -370,7 +372,7 @@ impl Client {
         }
     }
 
-    /// The credential, renewed if it is about to end.
+    /// Returns the bearer token, refreshing it if it is about to expire.
     async fn token(&self) -> Result<String, Failure> {
         match &self.renewal {
             Some(renewal) => renewal.token(&self.http, &self.base).await,
@@ -391,7 +393,7 @@ impl Client {
         url
     }
 
-    /// Goes into a copy over a WebSocket.
+    /// Opens a WebSocket to a replica.
     pub async fn socket(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<(ToCopy, FromCopy), Failure> {
         let url = self.address(path, query);
         let token = self.token().await?;
@@ -441,10 +443,10 @@ fn unusable(why: String) -> Failure {
     Failure::usage("cannot use the server's address").because(why).hint("see `optimus help credentials`")
 }
 
-/// Connections to servers that the context's CA vouches for.
+/// Builds an HTTP client that trusts only the context's CA.
 ///
 /// # Errors
-/// Exit code 2 when the CA cannot be used.
+/// Exit code 2 if the CA certificate is invalid.
 pub fn http(context: &Context) -> Result<reqwest::Client, Failure> {
     let certificates = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())
         .map_err(|error| unusable(format!("the CA certificate cannot be read: {}", cause(&error))))?;
@@ -454,10 +456,10 @@ pub fn http(context: &Context) -> Result<reqwest::Client, Failure> {
     connections(|builder| builder.tls_certs_only(certificates))
 }
 
-/// Connections to servers of the cluster whose CA has this SHA-256, of which nothing else is known yet.
+/// Builds an HTTP client pinned to the CA with this SHA-256 fingerprint, for first contact with a cluster.
 ///
 /// # Errors
-/// Exit code 2 when it is no SHA-256.
+/// Exit code 2 if the fingerprint is not a SHA-256 hash.
 pub fn http_pinned(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
     let text: String = ca_sha256.chars().filter(|c| *c != ':').collect();
     let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect::<Option<Vec<u8>>>();
@@ -472,7 +474,7 @@ pub fn http_pinned(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
 fn connections(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {
     let builder = reqwest::Client::builder()
         .https_only(true)
-        // A proxy for the web is no way to a cluster, and must not see its token.
+        // A web proxy is not a route to the cluster, and must not see the token.
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
@@ -481,7 +483,7 @@ fn connections(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuil
     trust(builder).build().map_err(|error| unusable(cause(&error)))
 }
 
-/// Of the first certificate, in hex.
+/// Returns the SHA-256 of the first certificate in `pem`, in hex.
 fn ca_sha256(pem: &str) -> Option<String> {
     use base64::Engine as _;
     let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
@@ -491,10 +493,10 @@ fn ca_sha256(pem: &str) -> Option<String> {
     Some(tls::sha256(&der).iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Tokens for a password, or for the refresh token before. Repeating it is harmless.
+/// Exchanges a password or a refresh token for new tokens. Safe to retry.
 ///
 /// # Errors
-/// Exit code 4 when they are refused.
+/// Exit code 4 if the credentials are rejected.
 pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, what: &str) -> Result<TokenAnswer, Failure> {
     let mut url = base.clone();
     url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
@@ -519,7 +521,7 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, 
         .map_err(|error| Failure::new(Exit::Failed, what).because(format!("the server's answer is not what this version expects: {error}")))
 }
 
-/// The cause at the bottom, which says more than the layers above it.
+/// Returns the message of the innermost error, which is more specific than its wrappers.
 pub fn cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -528,7 +530,7 @@ pub fn cause(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// How long a 503 or 429 asks to wait; unset when it does not ask to be tried again.
+/// Returns the `Retry-After` delay of a 503 or 429, or `None` if the server does not ask for a retry.
 fn retry_after(response: &Response) -> Option<Duration> {
     let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
     let seconds: u64 = text.trim().parse().ok()?;
@@ -557,7 +559,7 @@ fn refused(status: StatusCode, request_id: String, body: &[u8], what: &str) -> F
     if let Ok(problem) = serde_json::from_slice::<Problem>(body) {
         return Failure::from_problem(problem, what);
     }
-    // Not our API, or a proxy before it.
+    // The body is not a problem document: the response is from a proxy or some other service.
     let known = match status.as_u16() {
         401 => Some(&code::UNAUTHENTICATED),
         403 => Some(&code::FORBIDDEN),
@@ -575,18 +577,18 @@ fn refused(status: StatusCode, request_id: String, body: &[u8], what: &str) -> F
     Failure::from_problem(problem, what)
 }
 
-/// Lines of a running answer. Blank ones are heartbeats and are skipped.
+/// A streaming response of JSON lines. Blank lines are heartbeats and are skipped.
 pub struct Lines {
     response: Response,
     buffer: Vec<u8>,
-    /// How far `buffer` is known to hold no line break.
+    /// Length of the prefix of `buffer` that is known to contain no newline.
     scanned: usize,
     ended: bool,
     what: String,
 }
 
 impl Lines {
-    /// The next object; `None` at the end. A stream that breaks off or goes silent is an error with exit code 8.
+    /// Returns the next object, or `None` at the end. An interrupted or idle stream fails with exit code 8.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Failure> {
         loop {
             while let Some(line) = self.take_line()? {
@@ -595,7 +597,7 @@ impl Lines {
                 }
                 return match serde_json::from_slice(&line) {
                     Ok(value) => Ok(Some(value)),
-                    // The server's last word on a stream may be a problem.
+                    // The server may end a stream with a problem document.
                     Err(error) => Err(match serde_json::from_slice::<Problem>(&line) {
                         Ok(problem) => Failure::from_problem(problem, self.what.clone()),
                         Err(_) => Failure::new(Exit::Failed, self.what.clone())

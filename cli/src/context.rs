@@ -1,17 +1,17 @@
-//! Which cluster to talk to, and with what credential.
+//! Contexts: the cluster to connect to and the credential to use.
 //!
-//! A context is a file `$XDG_CONFIG_HOME/optimus/contexts/NAME.json`, readable by its owner only;
-//! `current` beside the folder names the one in use. `optimus server` and `optimus dev` write one at
-//! their start with [`write_context`]. What counts, highest first:
+//! A context is a file `$XDG_CONFIG_HOME/optimus/contexts/NAME.json`, readable only by its owner. The file `current`,
+//! next to that directory, names the active context. `optimus server` and `optimus dev` write a context at startup with
+//! [`write_context`]. Precedence, highest first:
 //!
 //! 1. `--context NAME`: that file and nothing else.
-//! 2. `OPTIMUS_URL`, `OPTIMUS_TOKEN`, `OPTIMUS_CA_FILE`, each replacing its part.
-//! 3. the file named by `OPTIMUS_CONTEXT`, else by `current`, else the only one there is.
-//! 4. without any file, the server on this host, for root.
+//! 2. `OPTIMUS_URL`, `OPTIMUS_TOKEN` and `OPTIMUS_CA_FILE`, each overriding one field.
+//! 3. The file named by `OPTIMUS_CONTEXT`, else by `current`, else the only file.
+//! 4. Without any file: the server on this host, for root.
 //!
-//! Root on a server's host needs neither address nor token: a socket in the server's data directory lets them in.
+//! Root on a server's host needs no address or token, and connects through a socket in the server's data directory.
 //!
-//! A stored token is never sent to a server that the stored CA does not vouch for.
+//! A stored token is never sent to a server whose certificate does not chain to the stored CA.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -27,35 +27,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Exit, Failure, nearest};
 
-/// Largest context file or CA file read.
+/// Maximum size of a context file or CA file.
 const FILE_MAX: u64 = 256 * 1024;
 
-/// Most context files looked at when none is named.
+/// Maximum number of context files listed when none is named.
 const CONTEXTS_MAX: usize = 1000;
 
-/// One cluster, as the CLI knows it.
+/// Connection settings and credential for one cluster.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
     /// `https://host:port` of the API.
     pub url: String,
-    /// The cluster's CA certificate; the only one trusted.
+    /// The cluster's CA certificate. No other CA is trusted.
     pub ca_pem: String,
     /// Bearer token.
     pub token: String,
-    /// Socket of the server on this host; see [`Context::local`].
+    /// Socket of the server on this host; see [`Context::local_socket`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
-    /// Project meant where a command names none.
+    /// Default project for commands that specify none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Name>,
-    /// Environment meant where a command names none.
+    /// Default environment for commands that specify none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<Name>,
-    /// Of somebody who logged in; then `token` is an access token.
+    /// Session of a logged-in user. If set, `token` is an access token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<Login>,
-    /// What it was read as.
+    /// Name under which the context was loaded.
     #[serde(skip)]
     pub name: Option<String>,
 }
@@ -65,15 +65,17 @@ pub struct Context {
 #[serde(deny_unknown_fields)]
 pub struct Login {
     pub user: UserName,
-    /// Good once.
+    /// Single-use refresh token.
     pub refresh_token: String,
-    /// When the access token ends.
+    /// Expiry time of the access token.
     pub expires_at: Timestamp,
 }
 
 impl Context {
-    /// The socket, which counts before address and token wherever it lets us in. On a server of another cluster, to which somebody has
-    /// copied the context, there is one in the same place: the token beside it tells them apart.
+    /// Returns the local socket if it accepts connections. It then takes precedence over the address and token.
+    ///
+    /// A context copied to a server of another cluster finds a socket at the same path. The token file next to the
+    /// socket tells the two clusters apart.
     pub fn local(&self) -> Option<&Path> {
         let socket = self.socket.as_deref()?;
         let is_theirs = || fs::read_to_string(socket.with_file_name(TOKEN_FILE)).is_ok_and(|token| token.trim_end() == self.token);
@@ -88,7 +90,7 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Why a context was not read or written.
+/// An error reading or writing a context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
     #[error("neither XDG_CONFIG_HOME nor HOME is set, so there is no place for contexts")]
@@ -112,10 +114,10 @@ pub enum ContextError {
     Mode { path: PathBuf, mode: u32 },
 }
 
-/// Writes a context for `name`, mode 0600, in one step; makes it the current one if there is none. Returns the file.
+/// Atomically writes the context `name` with mode 0600, and makes it current if no context is. Returns the file's path.
 ///
 /// # Errors
-/// When the name is not one, or the folder or file cannot be written.
+/// Fails if the name is invalid, or the directory or file cannot be written.
 pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextError> {
     let store = Store::open()?;
     let path = store.write(name, context)?;
@@ -128,20 +130,20 @@ pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextEr
 /// Makes `name` the current context.
 ///
 /// # Errors
-/// When the name is not one, or the file cannot be written.
+/// Fails if the name is invalid or the file cannot be written.
 pub fn set_current(name: &str) -> Result<(), ContextError> {
     Store::open()?.set_current(name)
 }
 
-/// Name of the context in use, if one is.
+/// Returns the name of the current context, if any.
 pub fn current() -> Option<String> {
     Store::open().ok()?.current().ok()?
 }
 
-/// Forgets a context; makes `next` the current one if it was that.
+/// Removes a context. If it was the current one, `next` becomes current.
 ///
 /// # Errors
-/// When the file is there and cannot be removed.
+/// Fails if the file exists and cannot be removed.
 pub fn remove_context(name: &str, next: Option<&str>) -> Result<(), ContextError> {
     let store = Store::open()?;
     let was_current = store.current()?.as_deref() == Some(name);
@@ -161,7 +163,7 @@ fn remove_file(path: &Path) -> Result<(), ContextError> {
     }
 }
 
-/// The folder of contexts.
+/// The directory of context files.
 pub struct Store {
     root: PathBuf,
 }
@@ -183,10 +185,10 @@ impl Store {
         Ok(path)
     }
 
-    /// Puts other CA certificates into the contexts that `mine` names. An empty `ca_pem` says nothing.
+    /// Replaces the CA certificates of the contexts that `matches` selects. An empty `ca_pem` changes nothing.
     ///
     /// # Errors
-    /// When a file cannot be written. One that cannot be read is not ours.
+    /// Fails if a file cannot be written. Unreadable files are skipped.
     pub fn learn_ca(&self, mine: impl Fn(&Context) -> bool, ca_pem: &str) -> Result<(), ContextError> {
         for name in self.names() {
             let Ok(context) = self.read(&name) else { continue };
@@ -210,7 +212,7 @@ impl Store {
         serde_json::from_str(&text).map_err(|source| ContextError::Shape { path, source })
     }
 
-    /// Whoever locks it may renew the session of a context.
+    /// Opens the lock file of a context. Only the holder of the lock may refresh the session.
     pub fn lock_file(&self, name: &str) -> Result<fs::File, ContextError> {
         let path = self.path(name)?.with_extension("lock");
         let opened = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -230,7 +232,7 @@ impl Store {
         write_private(&self.root.join("current"), format!("{}\n", check_name(name)?).as_bytes())
     }
 
-    /// Names of the contexts there are, in order.
+    /// Returns the names of all contexts, sorted.
     pub fn names(&self) -> Vec<String> {
         let Ok(entries) = fs::read_dir(self.root.join("contexts")) else { return Vec::new() };
         let mut names: Vec<String> = entries
@@ -249,7 +251,7 @@ fn check_name(name: &str) -> Result<&str, ContextError> {
     if starts && name.len() <= 63 && name.chars().all(good) { Ok(name) } else { Err(ContextError::Name(name.to_owned())) }
 }
 
-/// The value of a variable that must be an absolute path; the XDG rule is to ignore others.
+/// Reads a path from an environment variable. Relative paths are ignored, as the XDG specification requires.
 pub fn absolute_env(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
 }
@@ -260,7 +262,7 @@ fn read_bounded(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// Writes beside and renames, so that a reader sees the old file or the new one.
+/// Writes a temporary file and renames it, so that a reader sees either the old or the new content.
 fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
     let fail = |what: &'static str, path: &Path| {
         let path = path.to_owned();
@@ -275,17 +277,17 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&beside, path)?;
-        // The rename itself must survive a power cut.
+        // Sync the directory so that the rename survives a power failure.
         fs::File::open(folder)?.sync_all()
     })();
     written.map_err(|source| {
-        // The half-written file is of no use; that it stays is of no harm.
+        // Best effort: the partial file is useless but harmless.
         let _ = fs::remove_file(&beside);
         ContextError::Io { what: "write", path: path.to_owned(), source }
     })
 }
 
-/// What the environment says, apart from the files; an argument so that tests need not set variables.
+/// Overrides from environment variables. Passed as an argument so that tests need not set variables.
 #[derive(Debug, Default)]
 pub struct Overrides {
     pub context: Option<String>,
@@ -311,10 +313,10 @@ impl Overrides {
     }
 }
 
-/// The context a command works with. `flag` is `--context`.
+/// Selects the context for a command. `flag` is the value of `--context`.
 ///
 /// # Errors
-/// Exit code 4 when no credential is to be found, 3 when the context named does not exist.
+/// Exit code 4 if no credential is found, or 3 if the named context does not exist.
 pub fn resolve(store: &Store, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
     let what = "cannot tell which server to talk to";
     if let Some(name) = flag {
@@ -365,7 +367,7 @@ pub fn resolve(store: &Store, flag: Option<&str>, env: Overrides) -> Result<Cont
     Ok(context)
 }
 
-/// The server on this host, if it runs where servers do and lets us in.
+/// Returns a context for the server on this host, if its socket is at the default path and accepts connections.
 fn of_this_host() -> Option<Context> {
     let socket = crate::commands::data_dir("server", true).ok()?.join(SOCKET_FILE);
     UnixStream::connect(&socket).ok()?;
@@ -390,10 +392,10 @@ fn read_named(store: &Store, name: &str, what: &str) -> Result<Context, Failure>
     })
 }
 
-/// A file with CA certificates.
+/// Reads a file of CA certificates.
 ///
 /// # Errors
-/// When it cannot be read.
+/// Fails if the file cannot be read.
 pub fn read_ca(path: &Path) -> Result<String, Failure> {
     read_bounded(path).map_err(|error| {
         Failure::new(Exit::Denied, "cannot read the CA named by OPTIMUS_CA_FILE").because(format!("{}: {error}", path.display()))
@@ -455,7 +457,7 @@ mod tests {
         assert_eq!(resolve(&store, Some("c"), url).unwrap().url, "https://c");
         let url = Overrides { url: Some("https://z".into()), ..env(None) };
         assert_eq!(resolve(&store, None, url).unwrap().url, "https://z");
-        // Whoever names another server, or themselves, does not mean root of this host.
+        // An explicit URL or token disables the local root socket.
         store.write("a", &Context { socket: Some("/a/socket".into()), ..context("https://a") }).unwrap();
         assert!(resolve(&store, None, env(None)).unwrap().socket.is_some());
         for other in [Overrides { url: Some("https://z".into()), ..env(None) }, Overrides { token: Some("x".into()), ..env(None) }] {

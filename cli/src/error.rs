@@ -1,6 +1,6 @@
-//! What went wrong, for people: always four parts (what, why, fix, where to read more), and the exit code.
+//! User-facing errors and exit codes. An error has four parts: what failed, why, how to fix it, and where to read more.
 //!
-//! Every verb ends in `Result<(), Failure>`; `main` prints it once, on stderr.
+//! Every command returns `Result<(), Failure>`, and `main` prints the failure once, on stderr.
 
 use std::fmt::Write as _;
 use std::io;
@@ -10,45 +10,45 @@ use optimus_common::reason::{Code, code};
 
 use crate::output::{Paint, Terminal};
 
-/// How the process ends; `optimus help exit-codes` documents each.
+/// Exit codes of the process; `optimus help exit-codes` documents them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
     Ok = 0,
-    /// Anything without a number of its own.
+    /// Any failure without a more specific code.
     Failed = 1,
     /// The command line or the project file is not valid.
     Usage = 2,
     NotFound = 3,
-    /// No credential, a wrong one, or one that does not carry the permission.
+    /// The credential is missing, invalid or lacks the permission.
     Denied = 4,
     Conflict = 5,
     /// The deployment failed or was rolled back.
     DeploymentFailed = 6,
-    /// Waiting ended at `--timeout`; the work goes on.
+    /// `--timeout` expired; the operation continues.
     TimedOut = 7,
-    /// Nothing answers, or there is no leader.
+    /// The server does not respond, or there is no leader.
     Unreachable = 8,
     /// Ctrl-C.
     Interrupted = 130,
 }
 
-/// Why a verb ended without success.
+/// The error of a command, with its exit code and the text to print.
 #[derive(Debug, Clone)]
 pub struct Failure {
     pub exit: Exit,
-    /// `OPT-1104`; unset where the fault is plain usage.
+    /// Error code such as `OPT-1104`. `None` for plain usage errors.
     pub code: Option<String>,
-    /// What could not be done: `cannot scale shop/prod/web`.
+    /// The operation that failed, such as `cannot scale shop/prod/web`.
     pub what: String,
     /// Causes, outermost first.
     pub why: Vec<String>,
-    /// The command or the change that mends it.
+    /// A command or change that fixes the problem.
     pub hint: Option<String>,
     pub request_id: Option<String>,
-    /// Lines printed as they are below the causes: a caret under a faulty line, the last lines of a log.
+    /// Lines printed verbatim below the causes, such as a source excerpt with a caret or the tail of a log.
     pub detail: Vec<String>,
-    /// What a command that ran elsewhere left with; it is ours then.
+    /// Exit status of a remote command, which this process then exits with.
     pub left: Option<u8>,
 }
 
@@ -57,11 +57,11 @@ impl Failure {
         Failure { exit, code: None, what: what.into(), why: Vec::new(), hint: None, request_id: None, detail: Vec::new(), left: None }
     }
 
-    /// A command that ran elsewhere did, and did not leave with 0.
+    /// Propagates the non-zero exit status of a remote command.
     pub fn left(status: u8) -> Self {
         Failure { left: Some(status), ..Failure::quiet(Exit::Failed) }
     }
-    /// The exit status of this program.
+    /// Returns the exit status for this process.
     pub fn status(&self) -> u8 {
         self.left.unwrap_or(self.exit as u8)
     }
@@ -70,7 +70,7 @@ impl Failure {
         Failure::new(Exit::Usage, what)
     }
 
-    /// Ends with `exit` and prints nothing: all has been said, or nobody listens.
+    /// Exits with `exit` and prints nothing, because the outcome was already reported or the output is closed.
     pub fn quiet(exit: Exit) -> Self {
         Failure::new(exit, "")
     }
@@ -97,7 +97,7 @@ impl Failure {
         self
     }
 
-    /// Says first what was being done: an API error alone does not know.
+    /// Sets the operation that failed, which an API error does not know. The previous summary becomes the first cause.
     #[must_use]
     pub fn doing(mut self, what: impl Into<String>) -> Self {
         let inner = std::mem::replace(&mut self.what, what.into());
@@ -105,7 +105,7 @@ impl Failure {
         self
     }
 
-    /// From the server's problem document.
+    /// Converts a problem document from the server.
     pub fn from_problem(problem: Problem, what: impl Into<String>) -> Self {
         let exit = match problem.status {
             401 | 403 => Exit::Denied,
@@ -127,7 +127,7 @@ impl Failure {
         failure
     }
 
-    /// The text for stderr, with a final line break.
+    /// Renders the error for stderr, with a trailing newline.
     pub fn render(&self, paint: Paint) -> String {
         let mut text = String::new();
         let head = match &self.code {
@@ -167,7 +167,7 @@ impl Failure {
     }
 }
 
-/// Text from elsewhere with control characters made visible, so that it cannot steer a terminal.
+/// Escapes control characters in untrusted text, so that it cannot control the terminal.
 pub fn printable(text: &str) -> String {
     if !text.chars().any(|c| c.is_control() && c != '\t' && c != '\n') {
         return text.to_owned();
@@ -175,14 +175,14 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\t' && c != '\n' { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
-/// The nearest of `known` to a mistyped word, if any is near enough.
+/// Returns the candidate closest to a mistyped word, if one is close enough.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
     let length = word.chars().count();
     known
         .into_iter()
         .map(|candidate| (strsim::damerau_levenshtein(&word, &candidate.to_lowercase()), candidate))
-        // A third of the letters may be wrong, but not all of them.
+        // Up to a third of the letters may be wrong, but never all of them.
         .filter(|(distance, _)| *distance <= length.div_ceil(3) && *distance < length)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
@@ -191,7 +191,7 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            // The reader went away (`optimus logs | head`): no error to anybody.
+            // The reader closed the pipe (`optimus logs | head`), which is not an error.
             return Failure::quiet(Exit::Ok);
         }
         Failure::new(Exit::Failed, "cannot write the output").because(error.to_string())
@@ -207,7 +207,7 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Nothing answered at `url`.
+/// Builds the error for a server at `url` that does not respond.
 pub fn unreachable(url: &str, why: String) -> Failure {
     Failure::new(Exit::Unreachable, format!("cannot reach the server at {url}"))
         .because(why)

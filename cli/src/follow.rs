@@ -1,5 +1,5 @@
-//! Following deployments to their end: long polls for the deployment, short ones for its copies, and
-//! what is said when it ends.
+//! Follows deployments to completion and reports how they ended. Deployments are long-polled; their replicas are polled
+//! at a short interval.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,31 +18,31 @@ use crate::live::{Progress, View};
 use crate::output::now;
 use crate::target;
 
-/// Pause between two looks at the copies, and between two at a deployment whose server does not hold long polls.
+/// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
 const LOOK_EVERY: Duration = Duration::from_millis(400);
-/// How long the server may be away (a restart, a change of leader) before following gives up.
+/// Time the server may be unreachable (during a restart or leader change) before following fails.
 const AWAY_MAX: Duration = Duration::from_secs(60);
-/// Lines of a failing copy that are shown.
+/// Number of log lines shown for a failing replica.
 pub const LAST_LINES_MAX: usize = 20;
-/// Longest wait for those lines.
+/// Timeout for fetching those lines.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(5);
-/// Messages between the watchers and the view.
+/// Capacity of the channel from the watchers to the view.
 const UPDATES_MAX: usize = 64;
 
 enum Update {
     Deployment(Box<Deployment>),
     Copies(DeploymentId, Vec<Allocation>),
-    /// What a build it waits for printed.
+    /// A line of output from a build that a deployment is waiting for.
     Built(String),
-    /// The server does not answer at the moment.
+    /// The server is temporarily unreachable.
     Away(String),
     Lost(Failure),
 }
 
-/// Follows all of `deployments` until each has ended, `timeout` has passed, or Ctrl-C.
+/// Follows all `deployments` until they have ended, `timeout` expires, or the user presses Ctrl-C.
 ///
 /// # Errors
-/// 7 after the timeout, 130 after Ctrl-C, 8 when the server stays away; the deployments go on in each case.
+/// Exit code 7 on timeout, 130 on Ctrl-C, and 8 if the server stays unreachable. The deployments continue in each case.
 pub async fn to_the_end(
     session: &Session,
     deployments: Vec<Deployment>,
@@ -51,7 +51,7 @@ pub async fn to_the_end(
 ) -> Result<BTreeMap<DeploymentId, Progress>, Failure> {
     let mut view = View::new(session.terminal);
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
-    // Dropped at the end, which stops the watchers.
+    // Dropping the set on return stops the watchers.
     let mut watchers = JoinSet::new();
     let mut all = BTreeMap::new();
     let mut builds = BTreeSet::new();
@@ -72,7 +72,8 @@ pub async fn to_the_end(
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     loop {
         tokio::select! {
-            // In this order: Ctrl-C is heard from before the first copy is shown, and no flood of updates hides the time.
+            // Biased, so that Ctrl-C is handled before the first replica is shown and a flood of updates cannot starve
+            // the timeout.
             biased;
             interrupted = &mut interrupt => {
                 drop(view);
@@ -117,7 +118,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// The command that takes up following again.
+/// Returns a hint with the command that resumes following.
 fn resume(all: &BTreeMap<DeploymentId, Progress>) -> String {
     let ids: Vec<String> =
         all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| progress.deployment.id.to_string()).collect();
@@ -133,7 +134,7 @@ fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
     open.join("; ")
 }
 
-/// Takes the newer view, but keeps copies of before that are gone from it: one of them may be why it failed.
+/// Returns the new replica list plus the failed replicas that have dropped out of it, since they may explain a failure.
 fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation> {
     for copy in old {
         if copy.reason.is_some() && !copy.ready && !new.iter().any(|other| other.id == copy.id) {
@@ -143,7 +144,7 @@ fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation
     new
 }
 
-/// Reports one deployment until it has ended.
+/// Sends updates for one deployment until it has ended.
 async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc::Sender<Update>) {
     let copies_path = format!("{}/allocations", target::path(&deployment.key));
     let id = deployment.id;
@@ -160,7 +161,7 @@ async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc
     let _ = send_copies(&client, &copies_path, id, &updates).await;
 }
 
-/// Passes on what a build prints, from its begin to its end. Whether it went well, the deployment says.
+/// Forwards the whole output of a build. The deployment reports whether the build succeeded.
 async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>) {
     let path = format!("/v1/builds/{id}");
     let (mut index, mut shown) = (0, 0);
@@ -182,7 +183,7 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             let mut seen = 0;
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
                 seen += 1;
-                // A stream that broke begins anew.
+                // A reopened stream starts from the beginning, so skip the lines already shown.
                 if seen > shown && updates.send(Update::Built(builds::line(&record))).await.is_err() {
                     return;
                 }
@@ -198,7 +199,7 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
 
 async fn send_copies(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
     let copies: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the copies").await?;
-    // The receiver is gone only when nobody follows any more.
+    // The receiver is gone only once following has stopped.
     let _ = updates.send(Update::Copies(id, copies.items)).await;
     Ok(())
 }
@@ -215,7 +216,7 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
                 if updates.send(Update::Deployment(Box::new(answer.value))).await.is_err() || last {
                     return;
                 }
-                // An answer at once without news: the server does not hold the poll.
+                // An immediate response without a change means that the server does not hold long polls.
                 let news = answer.index.is_some_and(|at| at > index);
                 index = answer.index.unwrap_or(index).max(index);
                 if !news && asked.elapsed() < LOOK_EVERY {
@@ -237,7 +238,7 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
     }
 }
 
-/// What an ended deployment that did not succeed is told as; `None` for one that did.
+/// Builds the error for a deployment that ended unsuccessfully. Returns `None` otherwise.
 pub async fn failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
     let Deployment { key, phase, reason, from_release, release, .. } = &progress.deployment;
     let (exit, what) = match (phase, from_release) {
@@ -290,7 +291,7 @@ pub async fn failure(client: &Client, progress: &Progress, request_id: Option<&s
     Some(failure)
 }
 
-/// The copy that kept it from succeeding: the one its reason names, else the first that is not ready.
+/// Returns the replica that caused the failure: the one named in the reason, or else the first that is not ready.
 fn culprit(progress: &Progress) -> Option<&Allocation> {
     let named = match progress.deployment.reason.as_ref().map(|reason| &reason.detail) {
         Some(Reason::DeadlinePassed { copy: Some(copy), .. }) => progress.new_copies().find(|other| other.name == *copy),
@@ -301,10 +302,10 @@ fn culprit(progress: &Progress) -> Option<&Allocation> {
         .or_else(|| progress.new_copies().find(|copy| !copy.ready))
 }
 
-/// The end of what a copy printed: as reported with it, else asked for.
+/// Returns the tail of a replica's log, from its status if present and otherwise from the logs API.
 async fn last_lines(client: &Client, copy: &Allocation, phase: DeploymentPhase) -> Vec<String> {
     let mut lines = copy.last_lines.clone();
-    // After a roll-back the name belongs to the old release's copy again, so its log is not asked for.
+    // After a rollback the name refers to the old release's replica again, so its log is not fetched.
     if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(copy.name.as_str()).is_ok() {
         let asked = tokio::time::timeout(LAST_LINES_WITHIN, ask_lines(client, copy)).await;
         lines = asked.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Asks for what nobody is to see.
+//! Prompts for secrets on the terminal, with echo turned off.
 
 use std::io::{self, BufRead as _, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -6,10 +6,10 @@ use std::os::fd::AsRawFd as _;
 use crate::error::Failure;
 use crate::output::Terminal;
 
-/// A line typed on the terminal, which does not show it.
+/// Prints `prompt` and reads one line without echoing it.
 ///
 /// # Errors
-/// When there is no terminal.
+/// Fails if stdin or stderr is not a terminal.
 pub fn ask(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         return Err(Failure::usage("cannot ask for what is to be hidden").because("this is no terminal"));
@@ -19,19 +19,19 @@ pub fn ask(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
     let mut typed = String::new();
     io::stdin().lock().read_line(&mut typed)?;
     terminal.note_raw("\n");
-    let _ = io::stderr().flush(); // a prompt that cannot be seen is no reason to stop
+    let _ = io::stderr().flush(); // a failed flush is no reason to stop
     Ok(typed.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Keeps the terminal from showing what is typed, until it is dropped.
+/// Guard that turns off terminal echo until it is dropped.
 struct Hidden(libc::termios);
 
 impl Hidden {
     fn new() -> io::Result<Self> {
         let fd = io::stdin().as_raw_fd();
-        // SAFETY: termios is plain data, all zeroes is a value of it, and tcgetattr fills it.
+        // SAFETY: termios is plain data for which all zeroes is a valid value, and tcgetattr fills it in.
         let mut settings: libc::termios = unsafe { std::mem::zeroed() };
-        // SAFETY: `fd` is open and `settings` is ours.
+        // SAFETY: `fd` is open and `settings` is a valid, exclusively borrowed termios.
         if unsafe { libc::tcgetattr(fd, &mut settings) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -47,7 +47,7 @@ impl Hidden {
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // SAFETY: stdin outlives this and the settings are those it had.
+        // SAFETY: stdin outlives the guard, and the settings were read from it.
         unsafe { libc::tcsetattr(io::stdin().as_raw_fd(), libc::TCSAFLUSH, &self.0) };
     }
 }

@@ -1,5 +1,5 @@
-//! What a deployment looks like while it runs: one line a copy, redrawn on a terminal, or a
-//! timestamped line for each change elsewhere.
+//! Displays the progress of deployments: one redrawn line per replica on a terminal, otherwise a timestamped line for
+//! each change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,24 +13,24 @@ use optimus_common::{AllocId, DeploymentId};
 use crate::error::printable;
 use crate::output::{Paint, Terminal, age, clock_time};
 
-/// Most copies shown of one deployment on a terminal; those not ready come first.
+/// Maximum number of replicas shown per deployment on a terminal. Replicas that are not ready come first.
 const COPIES_SHOWN_MAX: usize = 12;
 
-/// A deployment and its copies as last seen.
+/// The last observed state of a deployment and its replicas.
 #[derive(Debug, Clone)]
 pub struct Progress {
     pub deployment: Deployment,
-    /// Copies of the new release, and those of the old one that still are there.
+    /// Replicas of the new release, and the remaining replicas of the old one.
     pub copies: Vec<Allocation>,
 }
 
 impl Progress {
-    /// Copies of the release being deployed, in order.
+    /// Returns the replicas of the release being deployed, in order.
     pub fn new_copies(&self) -> impl Iterator<Item = &Allocation> {
         self.copies.iter().filter(|copy| copy.release == self.deployment.release)
     }
 
-    /// Copies to show: of the new release, or of the one it goes back to.
+    /// Returns the replicas to display: those of the new release, or of the rollback target.
     fn shown(&self) -> Vec<&Allocation> {
         let release = match (self.deployment.phase, self.deployment.from_release) {
             (DeploymentPhase::RollingBack | DeploymentPhase::RolledBack, Some(from)) => from,
@@ -42,7 +42,7 @@ impl Progress {
     }
 }
 
-/// Where a copy stands, in a word or two.
+/// Returns a one-word status of a replica.
 pub fn stage(copy: &Allocation) -> &'static str {
     match copy.phase {
         _ if !copy.current => "unknown",
@@ -59,7 +59,7 @@ pub fn stage(copy: &Allocation) -> &'static str {
     }
 }
 
-/// A stage in the colour of what it means.
+/// Returns the status of a replica, padded to `width` and coloured by its meaning.
 pub fn painted_stage(copy: &Allocation, paint: Paint, width: usize) -> String {
     let text = format!("{:<width$}", stage(copy));
     match stage(copy) {
@@ -70,13 +70,13 @@ pub fn painted_stage(copy: &Allocation, paint: Paint, width: usize) -> String {
     }
 }
 
-/// Why a copy is not ready, if there is more to say than its stage.
+/// Returns why a replica is not ready, if the reason indicates a problem.
 fn trouble(copy: &Allocation) -> Option<String> {
     let reason = copy.reason.as_ref().filter(|_| !copy.ready)?;
     (!reason.detail.is_calm()).then(|| printable(&reason.message))
 }
 
-/// Line of one deployment.
+/// Formats the status line of a deployment.
 pub fn headline(deployment: &Deployment) -> String {
     let Deployment { key, release, ready, wanted, phase, from_release, reason, weight, .. } = deployment;
     let doing = match phase {
@@ -95,7 +95,7 @@ pub fn headline(deployment: &Deployment) -> String {
         DeploymentPhase::Cancelled => "cancelled".to_owned(),
         DeploymentPhase::Building => reason.as_ref().map_or_else(|| "building".to_owned(), |reason| printable(&reason.message)),
         forward => {
-            // A job has no copies of its own; of what is placed, started and tried the copies say enough.
+            // A job has no replicas. While placing, starting and checking, the replica lines already show the phase.
             let told = match forward {
                 _ if *wanted == 0 => forward.word().to_owned(),
                 DeploymentPhase::Placing | DeploymentPhase::Starting | DeploymentPhase::Health => format!("{ready}/{wanted} ready"),
@@ -109,7 +109,7 @@ pub fn headline(deployment: &Deployment) -> String {
     format!("{key} release {release}: {doing}")
 }
 
-/// Line of one copy.
+/// Formats the status line of a replica.
 fn copy_line(copy: &Allocation, now: Timestamp, paint: Paint) -> String {
     let node = copy.node_name.as_deref().map(|node| format!("  on {node}")).unwrap_or_default();
     let restarts = if copy.restarts > 0 { format!("  restarts {}", copy.restarts) } else { String::new() };
@@ -139,7 +139,7 @@ impl View {
         }
     }
 
-    /// A line of somebody else's, above the progress.
+    /// Prints a line of external output, such as a build log, above the progress.
     pub fn print(&self, text: &str) {
         match self {
             View::Lines(lines) => lines.terminal.note(&format!("  | {text}")),
@@ -147,17 +147,17 @@ impl View {
         }
     }
 
-    /// A word beside the progress.
+    /// Prints a message alongside the progress.
     pub fn note(&self, text: &str) {
         match self {
             View::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(crate::output::now()))),
-            // Fails only when stderr is gone.
+            // Fails only if stderr is closed.
             View::Redrawn(redrawn) => drop(redrawn.all.println(text)),
         }
     }
 }
 
-/// A line for each change.
+/// Renderer for non-terminals, which prints a line for each change.
 pub struct Plain {
     terminal: Terminal,
     deployments: BTreeMap<DeploymentId, String>,
@@ -192,7 +192,7 @@ impl Plain {
     }
 }
 
-/// Lines drawn over and over.
+/// Renderer for terminals, which redraws its lines in place.
 pub struct Redrawn {
     paint: Paint,
     all: MultiProgress,
@@ -228,12 +228,12 @@ impl Redrawn {
 impl Drop for Redrawn {
     fn drop(&mut self) {
         for bar in &self.bars {
-            bar.abandon(); // the last state stays on the screen
+            bar.abandon(); // leave the final state on the screen
         }
     }
 }
 
-/// What is on the screen for one deployment.
+/// Returns the lines to draw for one deployment.
 fn screen(progress: &Progress, now: Timestamp, paint: Paint) -> Vec<String> {
     let deployment = &progress.deployment;
     let time = age(deployment.ended_at.unwrap_or(now).since(deployment.created_at));

@@ -1,7 +1,7 @@
-//! The `optimus` binary: server, agent, dev, and every client verb.
+//! The `optimus` binary: server, agent, dev mode and all client commands.
 //!
-//! This crate parses the command line, asks the API and shows the answer. It decides nothing about
-//! workloads; the roles it starts live in their own crates.
+//! This crate parses the command line, calls the API and prints the response. It makes no decisions about workloads;
+//! the server and agent live in their own crates.
 
 #![allow(clippy::result_large_err, reason = "a verb fails once, at its end: the size of its error costs nothing")]
 
@@ -35,12 +35,12 @@ use error::{Exit, Failure};
 use output::Terminal;
 
 fn main() -> ExitCode {
-    // Keys and secrets pass through here: a crash must not leave them in a file. Less of something is always granted.
+    // Disable core dumps: this process handles keys and secrets. Lowering a limit always succeeds.
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     let lowered = setrlimit(Resource::Core, none);
     debug_assert!(lowered.is_ok(), "anybody may lower a limit");
     let cli = Cli::parse();
-    // TLS without a provider panics; it is installed once, before anything connects.
+    // rustls panics without a crypto provider, so install one before anything connects.
     let installed = rustls::crypto::ring::default_provider().install_default();
     debug_assert!(installed.is_ok(), "nothing else installs a TLS provider");
     let terminal = Terminal::detect(cli.global.color, cli.global.json);
@@ -78,13 +78,13 @@ fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
         Verb::BackupWorker { follow: true, .. } => Ok(optimus_backup::worker::follow()?),
         Verb::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup::worker::run() {
             true => Ok(()),
-            false => Err(Failure::quiet(Exit::Failed)), // the agent was told why
+            false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },
         verb => block_on(client_verb(global, verb, terminal)),
     }
 }
 
-/// The verbs that may ask a server.
+/// Dispatches the commands that may call a server.
 async fn client_verb(global: args::Global, verb: Verb, terminal: Terminal) -> Result<(), Failure> {
     match verb {
         Verb::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
@@ -156,12 +156,13 @@ async fn client_verb(global: args::Global, verb: Verb, terminal: Terminal) -> Re
     }
 }
 
-/// A client verb needs one thread.
+/// Runs a client command on a single-threaded runtime.
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot start"))?.block_on(work)
 }
 
+/// Runs the server or agent on a multi-threaded runtime.
 fn block_on_role(work: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot start"))?;

@@ -1,4 +1,4 @@
-//! What `optimus deploy` deploys when it is no directory of this machine: a git repository, or an image.
+//! Sources for `optimus deploy` other than a local directory: a git repository or a container image.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -12,48 +12,49 @@ use crate::error::{Exit, Failure, printable};
 use crate::output::Terminal;
 use crate::project::{Source, project_of_folder};
 
-/// Transports git may use. Others run programs that the address names.
+/// Transports that git may use. The others can run programs named in the URL.
 const PROTOCOLS: &str = "file:git:http:https:ssh";
-/// A server that sends less than this many bytes a second for so many seconds is given up.
+/// Makes git abort a transfer that stays below 1000 bytes per second for 60 seconds.
 const SLOWEST: [&str; 4] = ["-c", "http.lowSpeedLimit=1000", "-c", "http.lowSpeedTime=60"];
-/// The label that says which commit a workload was deployed from.
+/// Label that records the commit a workload was deployed from.
 const COMMIT: &str = "commit";
 
 #[derive(Debug, Default, clap::Args)]
 pub struct OriginArgs {
-    /// Deploy what is in this git repository; DIR is then a directory in it
+    /// Deploy from this git repository; DIR is then a directory in it
     #[arg(long, value_name = "URL", conflicts_with_all = ["image", "plan", "resume"])]
     git: Option<String>,
-    /// Branch, tag or commit of the repository [default: its main branch]
+    /// Branch, tag or commit to deploy [default: the repository's default branch]
     #[arg(long = "ref", value_name = "REF", requires = "git")]
     reference: Option<String>,
     /// Deploy this image, without a project file
     #[arg(long, value_name = "IMAGE", conflicts_with_all = ["path", "plan", "resume"])]
     image: Option<String>,
-    /// Name of the workload [default: that of the image]
+    /// Name of the workload [default: the image name]
     #[arg(long, value_name = "NAME", requires = "image")]
     name: Option<Name>,
-    /// Port that the program in the image listens on
+    /// Port that the container listens on
     #[arg(long, value_name = "PORT", requires = "image")]
     port: Option<u16>,
-    /// How many copies run
+    /// Number of replicas
     #[arg(long, value_name = "N", requires = "image")]
     copies: Option<u32>,
 }
 
-/// A project file from elsewhere.
+/// A project file that was checked out from git or generated for an image.
 pub struct Origin {
     pub source: Source,
     commit: Option<String>,
-    /// Gone with this value: what it runs from must have been uploaded by then.
+    /// Deleted on drop, so the sources must be uploaded before then.
     _checkout: Option<TempDir>,
 }
 
 impl OriginArgs {
-    /// What was asked for; unset: a directory here. `project`: the one an image belongs to, if there is any at hand.
+    /// Fetches or generates the requested source. Returns `None` for a local directory. `project` supplies the default
+    /// project of an image, if there is one.
     ///
     /// # Errors
-    /// When the repository cannot be fetched, or the image has no name of its own.
+    /// Fails if the repository cannot be fetched, or no workload name can be derived from the image.
     pub fn open(&self, path: &Path, project: impl FnOnce() -> Option<Name>, terminal: &Terminal) -> Result<Option<Origin>, Failure> {
         match (&self.git, &self.image) {
             (Some(url), _) => checkout(url, self.reference.as_deref(), path, terminal).map(Some),
@@ -76,7 +77,7 @@ impl OriginArgs {
 }
 
 impl Origin {
-    /// Notes the commit with each workload that does not say otherwise.
+    /// Adds the commit label to each workload that does not already set it.
     pub fn label(&self, parsed: &mut Parsed) {
         let Some(commit) = &self.commit else { return };
         for spec in parsed.spec.workloads.values_mut() {
@@ -85,13 +86,13 @@ impl Origin {
     }
 }
 
-/// `registry:5000/team/My_App:1.2` is called `my-app`.
+/// Derives a workload name from an image: `registry:5000/team/My_App:1.2` becomes `my-app`.
 fn name_of(image: &str) -> Option<Name> {
     let last = image.split('@').next()?.rsplit('/').next()?;
     project_of_folder(&Path::new("/").join(last.split(':').next()?))
 }
 
-/// The project file that says the same.
+/// Generates the project file that is equivalent to the image flags.
 fn file_of(image: &str, name: &Name, project: &Name, port: Option<u16>, copies: Option<u32>) -> String {
     let mut text = format!("project = \"{project}\"\nname = \"{name}\"\nimage = {}\n", toml::Value::from(image));
     if let Some(port) = port {
@@ -103,13 +104,13 @@ fn file_of(image: &str, name: &Name, project: &Name, port: Option<u16>, copies: 
     text
 }
 
-/// What may stand for a commit on a command line of git.
+/// Returns whether `text` is safe to pass to git as a ref.
 fn is_reference(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c);
     !text.is_empty() && text.len() <= 256 && !text.starts_with('-') && !text.contains("..") && text.chars().all(plain)
 }
 
-/// The address without who logs in with what.
+/// Returns the URL without its credentials, for display.
 fn shown(url: &str) -> String {
     let plain = match url.split_once("://") {
         Some((scheme, rest)) if rest.split('/').next().is_some_and(|host| host.contains('@')) => {
@@ -135,11 +136,11 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
         return Err(Failure::usage(what).because(format!("{} is no directory in the repository", path.display())));
     }
     let above = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
-    // The project of a file that names none is called after its directory.
+    // Name the directory after the repository, because it determines the default project name.
     let folder = url.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default().trim_end_matches(".git");
     let dir = above.path().join(if is_reference(folder) { folder } else { "source" });
     std::fs::create_dir(&dir).map_err(|error| failed(error.to_string()))?;
-    // A local repository is given from where the user stands.
+    // A local repository path is relative to the user's working directory.
     let url = if url.contains(':') { url.into() } else { std::path::absolute(url).map_err(|e| failed(e.to_string()))?.into_os_string() };
     let git = |args: &[&std::ffi::OsStr]| {
         let mut command = Command::new("git");
@@ -174,7 +175,7 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     };
     let mut found = "FETCH_HEAD";
     if let Err(failure) = fetch(&["--depth=1"], reference) {
-        // Some servers give a commit only to whoever takes all that leads to it.
+        // Some servers refuse a shallow fetch of a commit, so fetch the full history.
         let is_commit = (7..=64).contains(&reference.len()) && reference.bytes().all(|b| b.is_ascii_hexdigit());
         if !is_commit || fetch(&[], "+refs/heads/*:refs/remotes/origin/*").is_err() {
             return Err(failure);

@@ -1,7 +1,7 @@
-//! Where text goes and how it looks: data to stdout, everything else to stderr.
+//! Terminal output and formatting. Data goes to stdout, and everything else to stderr.
 //!
-//! Colour, redrawn lines and questions appear on a terminal only. `--json` prints API objects: one
-//! document for an answer, one line an object for a stream.
+//! Colour, redrawn lines and prompts appear only on a terminal. `--json` prints API objects: one document for a
+//! response, or one object per line for a stream.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -20,11 +20,11 @@ pub enum ColorChoice {
     Never,
 }
 
-/// Whether to colour; the colours are named after what they say.
+/// Applies ANSI styles if colour is enabled. The styles are named after their meaning.
 #[derive(Debug, Clone, Copy)]
 pub struct Paint(pub bool);
 
-/// Colours told apart by eye, for the prefixes of copies.
+/// Easily distinguished colours for the log prefixes of replicas.
 const COPY_COLOURS: [&str; 6] = ["36", "33", "32", "35", "34", "96"];
 
 impl Paint {
@@ -49,13 +49,13 @@ impl Paint {
     pub fn busy(self, text: &str) -> String {
         self.with("33", text)
     }
-    /// The colour of the `n`th copy seen.
+    /// Applies the colour of the `n`th replica seen.
     pub fn copy(self, n: usize, text: &str) -> String {
         self.with(COPY_COLOURS[n % COPY_COLOURS.len()], text)
     }
 }
 
-/// What is on the other side of stdout and stderr.
+/// Output settings: which standard streams are terminals, whether to use colour, and `--json`.
 #[derive(Debug, Clone, Copy)]
 pub struct Terminal {
     pub json: bool,
@@ -91,7 +91,7 @@ impl Terminal {
         Paint(self.stderr_colour)
     }
 
-    /// One line of data.
+    /// Writes one line of data to stdout.
     pub fn line(&self, text: &str) -> io::Result<()> {
         let mut out = io::stdout().lock();
         out.write_all(text.as_bytes())?;
@@ -99,28 +99,28 @@ impl Terminal {
         out.flush()
     }
 
-    /// One line to the side: progress, what to do next.
+    /// Writes one line to stderr, such as progress or a next step.
     pub fn note(&self, text: &str) {
         self.note_raw(&format!("{text}\n"));
     }
 
-    /// Text to the side, as it is. A closed stderr is no reason to stop.
+    /// Writes text to stderr verbatim. A closed stderr is ignored.
     pub fn note_raw(&self, text: &str) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 
-    /// One document, for `--json`.
+    /// Prints one JSON document, for `--json`.
     pub fn json_document(&self, value: &impl Serialize) -> io::Result<()> {
         let text = if self.stdout_tty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
         self.line(&text.map_err(io::Error::other)?)
     }
 
-    /// One object of a stream, for `--json`.
+    /// Prints one object of a stream as a JSON line, for `--json`.
     pub fn json_line(&self, value: &impl Serialize) -> io::Result<()> {
         self.line(&serde_json::to_string(value).map_err(io::Error::other)?)
     }
 
-    /// A table without borders; columns are wrapped to the terminal, never in a pipe.
+    /// Prints a borderless table. Columns wrap to the width of a terminal, but never in a pipe.
     pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>) -> io::Result<()> {
         self.line(&self.render_table(header, rows))
     }
@@ -134,7 +134,7 @@ impl Terminal {
         for row in rows {
             table.add_row(row);
         }
-        // The first column starts at the margin, so that a line can be cut by its fields.
+        // Start the first column at the margin, so that scripts can split lines into fields.
         if let Some(column) = table.column_mut(0) {
             column.set_padding((0, 1));
         }
@@ -142,7 +142,7 @@ impl Terminal {
     }
 }
 
-/// The rule behind `--color`, `NO_COLOR` and `CLICOLOR_FORCE`.
+/// Decides whether to use colour from `--color`, `NO_COLOR` and `CLICOLOR_FORCE`.
 fn colour(choice: ColorChoice, tty: bool, no_color: bool, forced: bool) -> bool {
     match choice {
         ColorChoice::Always => true,
@@ -151,7 +151,7 @@ fn colour(choice: ColorChoice, tty: bool, no_color: bool, forced: bool) -> bool 
     }
 }
 
-/// `3s`, `2m`, `5h`, `12d`: the largest unit, for tables.
+/// Formats a duration in its largest unit, for tables: `3s`, `2m`, `5h`, `12d`.
 pub fn age(span: Span) -> String {
     let seconds = span.0 / 1000;
     match seconds {
@@ -162,7 +162,7 @@ pub fn age(span: Span) -> String {
     }
 }
 
-/// `430ms`, `1.4s`, `12s`, `3m20s`: how long something took.
+/// Formats an elapsed time: `430ms`, `1.4s`, `12s`, `3m20s`.
 pub fn took(span: Span) -> String {
     match span.0 {
         0..1000 => format!("{}ms", span.0),
@@ -177,7 +177,7 @@ pub fn now() -> Timestamp {
     Timestamp(u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0))
 }
 
-/// `07:46:54` in this machine's zone.
+/// Formats a time of day in the local time zone, such as `07:46:54`.
 pub fn clock_time(at: Timestamp) -> String {
     i64::try_from(at.0)
         .ok()
@@ -185,7 +185,7 @@ pub fn clock_time(at: Timestamp) -> String {
         .map_or_else(|| at.to_string(), |at| at.to_zoned(jiff::tz::TimeZone::system()).strftime("%H:%M:%S").to_string())
 }
 
-/// `1 copy`, `3 copies`.
+/// Formats a count with its singular or plural noun: `1 node`, `3 nodes`.
 pub fn count(n: u64, one: &str, many: &str) -> String {
     format!("{n} {}", if n == 1 { one } else { many })
 }

@@ -1,4 +1,4 @@
-//! Project files: finding, reading and checking `optimus.toml`.
+//! Finds, reads and validates project files (`optimus.toml`).
 
 use std::fs;
 use std::io::Read;
@@ -14,34 +14,34 @@ use crate::target::Scope;
 
 pub const FILE_NAME: &str = "optimus.toml";
 
-/// Largest project file; the server takes no larger source.
+/// Maximum size of a project file; the server accepts nothing larger.
 const FILE_MAX: u64 = 256 * 1024;
 
-/// A project file as read, not yet checked.
+/// The text of a project file, not yet validated.
 #[derive(Debug, Clone)]
 pub struct Source {
-    /// As the user would write it, for messages.
+    /// Name of the file as the user would write it, for messages.
     pub shown: String,
     pub text: String,
-    /// Absolute folder of the file: the base of relative paths in it.
+    /// Absolute directory of the file, which is the base of its relative paths.
     pub base_dir: PathBuf,
-    /// What the folder was taken for, when it holds no file and this is what one would say.
+    /// The detected project, if the directory has no project file and `text` was generated.
     pub found: Option<Detected>,
-    /// Whether containers run where it goes: a Dockerfile says nothing where they do not.
+    /// Whether the target cluster runs containers. If not, a Dockerfile is ignored.
     containers: bool,
 }
 
 impl Source {
-    /// A text at hand.
+    /// Creates a project file from text in memory.
     pub fn of(shown: String, text: String, base_dir: PathBuf) -> Self {
         Source { shown, text, base_dir, found: None, containers: true }
     }
 
-    /// Reads the file at `path`, or the `optimus.toml` in it. Without one, a directory that holds a project we know is taken as
-    /// `optimus init` would write it down.
+    /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
+    /// recognised project, generates the file that `optimus init` would write.
     ///
     /// # Errors
-    /// Exit code 2 when there is none and nothing to write one of, or it cannot be read.
+    /// Exit code 2 if the file cannot be read, or is missing and cannot be generated.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let file = if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() };
         if path.is_dir()
@@ -70,7 +70,7 @@ impl Source {
         Ok(Source::of(shown, text, base_dir))
     }
 
-    /// What a project file would say of a directory. Unset: it holds nothing we know.
+    /// Generates a project file for a directory. Returns `None` if no project is recognised.
     fn found(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
         let failed = |why: String| Failure::usage(format!("cannot tell how {} is built and started", dir.display())).because(why);
         match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
@@ -85,14 +85,14 @@ impl Source {
         }
     }
 
-    /// Whether an image is built for no other reason than that there is a Dockerfile.
+    /// Returns whether an image would be built only because a Dockerfile was detected.
     pub fn takes_dockerfile(&self, parsed: &Parsed) -> bool {
         let is_image = |name: &Name| parsed.spec.workloads[name].build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
         self.found.as_ref().is_some_and(|found| found.build.dockerfile.is_some())
             || parsed.sources.iter().any(|(name, source)| source.detect && is_image(name))
     }
 
-    /// The same where no containers run. Unset: nothing else can be made of it.
+    /// Returns the variant for a cluster without containers, or `None` if the project cannot be built another way.
     pub fn without_containers(&self) -> Option<Self> {
         let other = match &self.found {
             Some(_) => Source::found(&self.base_dir, false).ok()??,
@@ -101,10 +101,10 @@ impl Source {
         Some(Source { shown: self.shown.clone(), containers: false, ..other })
     }
 
-    /// Checks it for one environment, and fills in how its workloads are built.
+    /// Validates the file for one environment and detects how to build its workloads.
     ///
     /// # Errors
-    /// Exit code 2 with every fault, each with its place.
+    /// Exit code 2, listing every error with its location.
     pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<Parsed, Failure> {
         let mut parsed = self.written(environment, project)?;
         self.read_templates(&mut parsed)?;
@@ -122,7 +122,7 @@ impl Source {
         }
         let refused = spec::not_available(&parsed.spec);
         if !refused.is_empty() {
-            // The server would refuse it for the same reason; here it takes no server to know.
+            // The server would reject this too; checking here needs no server.
             let mut failure =
                 Failure::usage(format!("{} asks for what this version does not do yet", self.shown)).with_code(&code::NOT_AVAILABLE_YET);
             failure.why = refused.into_iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect();
@@ -131,13 +131,13 @@ impl Source {
         Ok(parsed)
     }
 
-    /// Templates that stand in files of their own go with the spec.
+    /// Loads templates from their own files into the spec.
     fn read_templates(&self, parsed: &mut Parsed) -> Result<(), Failure> {
         for spec in parsed.spec.workloads.values_mut() {
             for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
                 let path = file.source.clone().unwrap_or_default();
                 let failed = |why: String| Failure::usage(format!("cannot use the template {path} that {} names", self.shown)).because(why);
-                // A link could lead to anything that is readable here.
+                // Resolve symlinks first: one could point to any file that is readable on this machine.
                 let whole = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
                 if !whole.starts_with(&self.base_dir) {
                     return Err(failed(format!("it is outside of {}", self.base_dir.display())));
@@ -153,7 +153,7 @@ impl Source {
         Ok(())
     }
 
-    /// What the file says, and nothing that is found out.
+    /// Parses only what the file states, without build detection.
     pub fn written(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<Parsed, Failure> {
         let context = spec::Context {
             default_project: project_of_folder(&self.base_dir),
@@ -172,7 +172,7 @@ impl Source {
     }
 }
 
-/// The project of a file that names none: its folder, as far as that is a name.
+/// Derives the default project name from a directory name, if possible.
 pub fn project_of_folder(folder: &Path) -> Option<Name> {
     let text = folder.file_name()?.to_str()?.to_lowercase();
     let text: String = text.chars().map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' }).collect();
@@ -180,7 +180,7 @@ pub fn project_of_folder(folder: &Path) -> Option<Name> {
     Name::new(text.chars().take(optimus_common::ids::NAME_MAX).collect::<String>().trim_end_matches('-')).ok()
 }
 
-/// Project and environment of the file here, if there is one and it is valid.
+/// Returns the project and environment of the project file in the working directory, if it exists and is valid.
 pub fn scope_here() -> Scope {
     let here = Path::new(FILE_NAME);
     let parsed = here.is_file().then(|| Source::read(here)).and_then(Result::ok).and_then(|source| source.written(None, None).ok());

@@ -1,6 +1,6 @@
-//! Keeps a user's credential fresh: access tokens last ten minutes, and the refresh token that gives the next one is good once.
+//! Refreshes a user's access token. Access tokens last ten minutes, and each refresh token can be used once.
 //!
-//! Commands that run side by side share a session, so one at a time renews it and the others read what it wrote.
+//! Concurrent commands share a session, so only one refreshes at a time and the others read the tokens it stored.
 
 use std::fs::File;
 use std::time::{Duration, Instant};
@@ -14,12 +14,12 @@ use crate::context::{Context, Login, Store};
 use crate::error::{Exit, Failure};
 use crate::output;
 
-/// A token this near its end is replaced: the request it is for must still arrive.
+/// A token is refreshed this long before it expires, so that it is still valid when the request arrives.
 const EARLY: Span = Span::secs(60);
-/// Longest wait for another command that renews.
+/// Maximum time to wait for another command's refresh.
 const LOCK_FOR: Duration = Duration::from_secs(30);
 
-/// A session of a context.
+/// Refreshes the session of one context.
 pub struct Renewal {
     name: String,
     held: tokio::sync::Mutex<Context>,
@@ -35,7 +35,7 @@ impl Renewal {
         Some(Renewal { name: context.name.clone()?, held: tokio::sync::Mutex::new(context.clone()) })
     }
 
-    /// The access token, renewed if need be.
+    /// Returns the access token, refreshing it if necessary.
     pub async fn token(&self, http: &reqwest::Client, base: &Url) -> Result<String, Failure> {
         let mut held = self.held.lock().await;
         if !is_fresh(&held, output::now()) {
@@ -44,7 +44,7 @@ impl Renewal {
         Ok(held.token.clone())
     }
 
-    /// Gets another token in place of one that the server does not take, however fresh it looks.
+    /// Replaces a token that the server rejected, even if it has not expired.
     pub async fn refused(&self, http: &reqwest::Client, base: &Url, token: &str) -> Result<(), Failure> {
         let mut held = self.held.lock().await;
         if held.token == token {
@@ -60,7 +60,7 @@ impl Renewal {
         wait_for(&lock).await?;
         let read = || store.read(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).doing(what));
         let context = read()?;
-        // Another command may have renewed it meanwhile.
+        // Another command may have refreshed the token in the meantime.
         let is_old = !is_fresh(&context, output::now()) || refused == Some(context.token.as_str());
         let Some(login) = context.login.as_ref().filter(|_| is_old) else { return Ok(context) };
         let request = TokenRequest { refresh_token: SecretValue::new(login.refresh_token.clone()).ok(), ..TokenRequest::default() };
@@ -74,7 +74,7 @@ impl Renewal {
     }
 }
 
-/// Holds the lock until `file` is closed.
+/// Acquires the lock on `file`, which is held until the file is closed.
 async fn wait_for(file: &File) -> Result<(), Failure> {
     let started = Instant::now();
     while file.try_lock().is_err() {
@@ -87,12 +87,12 @@ async fn wait_for(file: &File) -> Result<(), Failure> {
 }
 
 impl Context {
-    /// The same server, with what a log-in gave.
+    /// Returns this context with the tokens from a login.
     pub fn logged_in(&self, answer: &TokenAnswer) -> Context {
         let refresh_token = answer.refresh_token.reveal().to_owned();
         let login = Login { user: answer.user.clone(), refresh_token, expires_at: answer.expires_at };
         let ca_pem = if answer.ca_pem.is_empty() { self.ca_pem.clone() } else { answer.ca_pem.clone() };
-        // A user who has logged in is not root of the host, wherever they are.
+        // A logged-in user never uses the root socket, even on the server's host.
         Context { token: answer.access_token.reveal().to_owned(), login: Some(login), socket: None, ca_pem, ..self.clone() }
     }
 }

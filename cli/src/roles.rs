@@ -1,4 +1,5 @@
-//! The long-running roles of the binary. Each takes its parsed flags and runs until it is told to stop.
+//! The long-running modes of the binary: server, agent and dev. Each takes its parsed flags and runs until it is asked
+//! to stop.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -34,26 +35,27 @@ use crate::output::Terminal;
 use crate::target::Scope;
 use crate::uploaded::Uploaded;
 
-/// As that of runners: workloads go first when the host is out of memory.
+/// Same as the runners' score, so that the OOM killer picks workloads first.
 const AGENT_OOM_SCORE: &str = "-900";
-/// Longest time `dev` waits at its end for workloads to stop by themselves. Theirs is usually shorter.
+/// Maximum time `dev` waits at shutdown for workloads to stop gracefully. Their own grace period is usually shorter.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the join of `dev`'s own agent may take before something is wrong.
+/// Lifetime of the join token for `dev`'s own agent. A longer join means something is wrong.
 const TOKEN_TTL: Span = Span::secs(300);
-/// How often a server looks whether the context it wrote must know other CAs.
+/// Interval at which a server checks whether the context it wrote needs new CA certificates.
 const CA_LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How long `dev` waits for an example it deploys.
+/// Time `dev` waits for each project that it deploys at startup.
 const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
-/// The directory of control groups that holds those of workloads.
+/// Name prefix of the parent cgroup of all workloads.
 const CGROUP_OWNER: &str = "optimus";
 
-/// `optimus server`: one server of the control plane.
+/// Runs `optimus server`: one server of the control plane.
 ///
 /// # Errors
-/// When it cannot start, or ends other than on request.
+/// Fails if the server cannot start or stops unexpectedly.
 pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
-    // openraft warns of what heals by itself; what does not reaches us as an error. Its replication tells of every single call
-    // that a dead server does not answer: we tell of that once, and its core of what else goes wrong there.
+    // openraft warns about conditions that resolve themselves; the others reach us as errors. Its replication module
+    // logs every failed call to a dead server. We log that once ourselves, and openraft's core logs other replication
+    // errors.
     logs("info,openraft=error,openraft::replication=off")?;
     open_files::raise();
     let data_dir = config.data_dir.clone();
@@ -91,13 +93,13 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     ended
 }
 
-/// `optimus agent`: the agent of this host. Its workloads outlive it.
+/// Runs `optimus agent`: the agent of this host. Its workloads outlive it.
 ///
 /// # Errors
-/// When it cannot start or join, or ends other than on request.
+/// Fails if the agent cannot start or join, or stops unexpectedly.
 pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     logs("info")?;
-    // When the host is out of memory others go first. What we start and its runners have values of their own.
+    // Make the OOM killer prefer other processes. Workloads and their runners set their own scores.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", AGENT_OOM_SCORE) {
         tracing::debug!(%error, "the kernel may choose this agent when the host is out of memory");
     }
@@ -116,7 +118,7 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
             workload_user,
             address,
             name: Some(name.clone()),
-            // Two agents of one machine must not take each other's groups for leaked ones.
+            // Two agents on one machine must not mistake each other's cgroups for leaked ones.
             cgroup_owner: format!("{CGROUP_OWNER}-{}", identity.node.short()),
             labels: BTreeMap::new(),
             mock: config.mock,
@@ -136,10 +138,10 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     ended
 }
 
-/// `optimus dev`: one server and one agent in this process.
+/// Runs `optimus dev`: one server and one agent in this process.
 ///
 /// # Errors
-/// When it cannot start, or ends other than on request.
+/// Fails if either cannot start or stops unexpectedly.
 pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     logs("warn")?;
     let DevConfig { dirs, data_dir, api_listen, agent_listen, ports, keep, terminal } = config;
@@ -153,7 +155,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         allow_hosts: vec![],
         join: None,
         rescue: Default::default(),
-        // A program that is written on the same machine.
+        // Allow webhooks to a program under development on the same machine.
         edge: server::Edge { local_webhooks: true, sources: Some(Sources::new(Uploaded)), ..Default::default() },
     };
     let server = Box::pin(Server::start(server_config, env.clone())).await?;
@@ -185,10 +187,10 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
             deployed = deployed => match deployed {
                 Ok(()) => {
                     terminal.note(&next_steps(&dirs));
-                    // Again, with a code of its own: building and starting may have taken longer than the first is good for.
+                    // Print a new link: the first may have expired during the build and startup.
                     tell_console(&session).await;
                 }
-                // It is shown and stays up to be looked at.
+                // Print the error and keep running, so that the user can investigate.
                 Err(failure) => failure.print(&terminal),
             }
         }
@@ -253,7 +255,7 @@ async fn dev_agent(
             workload_user: None,
             address: "127.0.0.1".into(),
             name: Some(name),
-            // Two `dev` of one machine must not take each other's groups for leaked ones.
+            // Two `dev` clusters on one machine must not mistake each other's cgroups for leaked ones.
             cgroup_owner: format!("{CGROUP_OWNER}-dev-{}", identity.node.short()),
             labels: BTreeMap::new(),
             mock: false,
@@ -266,19 +268,20 @@ async fn dev_agent(
     Ok((agent, link))
 }
 
-/// Socket of the container engine when it is not at a usual place: `OPTIMUS_CONTAINER_ENGINE`.
+/// Returns the container engine socket from `OPTIMUS_CONTAINER_ENGINE`, for a non-standard location.
 fn container_engine() -> Option<PathBuf> {
     std::env::var_os("OPTIMUS_CONTAINER_ENGINE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// The agent's directory, which workloads of other users pass through to theirs, and the private one of its identity.
+/// Creates the agent's data directory, which workloads running as other users must traverse, and its private identity
+/// directory.
 fn agent_dirs(dir: &Path) -> anyhow::Result<()> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(dir);
     made.and_then(|()| optimus_host::files::create_private_dir(&dir.join("identity")))
         .with_context(|| format!("failed to create {}", dir.display()))
 }
 
-/// What `dev` writes below its directory, and removes when it is not to keep it.
+/// The data directory of `dev`, which is cleaned up on exit unless `--keep` is set.
 struct DevData {
     dir: PathBuf,
     made: bool,
@@ -325,7 +328,7 @@ fn banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: bool) {
     ));
 }
 
-/// The link to the console. Nothing depends on it, so a failure is told and no more.
+/// Prints a login link for the console. Nothing depends on it, so a failure is only reported.
 async fn tell_console(session: &Session) {
     let terminal = session.terminal;
     if !optimus_control_plane::api::console_is_built() {
@@ -339,7 +342,7 @@ async fn tell_console(session: &Session) {
     }
 }
 
-/// Says loudly what this host cannot enforce, and how to get it.
+/// Warns about limits that this host cannot enforce, and explains how to enable them.
 fn unenforced(terminal: &Terminal, facts: &NodeFacts) {
     if facts.unenforced.is_empty() {
         return;
@@ -358,7 +361,7 @@ fn next_steps(dirs: &[PathBuf]) -> String {
     format!("deployed {}; Ctrl-C stops everything", dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(", "))
 }
 
-/// The context written at the start follows the cluster's CAs while this server runs.
+/// Keeps the CA certificates in the context written at startup up to date while this server runs.
 async fn keep_ca_known(server: &Server) -> std::convert::Infallible {
     let ours = context_of(server);
     let mut known = ours.ca_pem;
@@ -385,7 +388,7 @@ fn context_of(server: &Server) -> Context {
     }
 }
 
-/// An address that can be connected to, for one that is listened on.
+/// Maps a wildcard listen address to the loopback address, so that clients can connect to it.
 fn reachable(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         ip if !ip.is_unspecified() => ip,
@@ -395,10 +398,10 @@ fn reachable(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// The address of this host on the way to the first server: what others most likely reach it at.
+/// Returns the local address on the route to the first server. Other hosts most likely reach this one there.
 fn address_towards(servers: &[String]) -> String {
     let found = servers.iter().find_map(|server| {
-        // A UDP socket that is connected sends nothing; it only learns its own address.
+        // Connecting a UDP socket sends nothing; it only selects the local address.
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
         socket.connect(server.as_str()).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())
@@ -406,7 +409,7 @@ fn address_towards(servers: &[String]) -> String {
     found.unwrap_or_else(|| "127.0.0.1".into())
 }
 
-/// `optimus-runner`, beside this binary.
+/// Returns the path of `optimus-runner`, next to this binary.
 fn runner() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("failed to find the path of this binary")?;
     let runner = own.with_file_name("optimus-runner");

@@ -1,4 +1,5 @@
-//! A WebSocket into a copy: messages of a channel and bytes, see [`optimus_common::attach`].
+//! WebSocket connection to a replica. Each message is a channel number followed by bytes; see
+//! [`optimus_common::attach`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-/// A server is heard every 15 s.
+/// Idle timeout. The server sends a message at least every 15 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A way to the server.
+/// A byte stream to the server: TLS or a Unix socket.
 trait Way: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Way for T {}
 
@@ -31,14 +32,14 @@ type Stream = WebSocketStream<Box<dyn Way>>;
 pub struct ToCopy(SplitSink<Stream, Message>);
 pub struct FromCopy(SplitStream<Stream>);
 
-/// What comes out of a copy.
+/// A message received from a replica.
 #[derive(Debug)]
 pub enum Out {
     Piece(u8, bytes::Bytes),
     End(End),
 }
 
-/// Why there is no WebSocket.
+/// The reason a WebSocket could not be opened.
 pub enum OpenError {
     Refused { status: StatusCode, request_id: String, body: Vec<u8> },
     Broken(String),
@@ -48,7 +49,7 @@ fn broken(error: impl std::fmt::Display) -> OpenError {
     OpenError::Broken(error.to_string())
 }
 
-/// `local`: the socket of root on the server's host.
+/// Opens the WebSocket. If `local` is set, connects through that root socket on the server's host instead of TLS.
 pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) -> Result<(ToCopy, FromCopy), OpenError> {
     let (stream, scheme): (Box<dyn Way>, _) = match local {
         Some(socket) => (Box::new(UnixStream::connect(socket).await.map_err(broken)?), "ws"),
@@ -77,18 +78,18 @@ async fn connect(url: &Url, ca_pem: &str) -> Result<TlsStream<TcpStream>, OpenEr
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(certificate.map_err(broken)?).map_err(broken)?;
     }
-    // No ALPN: HTTP/1.1, which alone can be upgraded.
+    // Without ALPN the connection uses HTTP/1.1, the only version that can be upgraded.
     let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(443));
     let host = host.trim_matches(['[', ']']).to_owned();
     let stream = TcpStream::connect((&*host, port)).await.map_err(broken)?;
-    let _ = stream.set_nodelay(true); // slower, not wrong
+    let _ = stream.set_nodelay(true); // a failure only costs latency
     let name = ServerName::try_from(host).map_err(broken)?;
     TlsConnector::from(Arc::new(tls)).connect(name, stream).await.map_err(broken)
 }
 
 impl ToCopy {
-    /// Sends a piece; an empty one of [`channel::INPUT`] ends the input.
+    /// Sends a chunk. An empty chunk on [`channel::INPUT`] closes the input.
     pub async fn send(&mut self, channel: u8, bytes: &[u8]) -> Result<(), String> {
         let mut message = Vec::with_capacity(1 + bytes.len());
         message.push(channel);
@@ -98,7 +99,7 @@ impl ToCopy {
 }
 
 impl FromCopy {
-    /// The next piece. Cancel-safe. The error says how the connection broke.
+    /// Returns the next message. Cancel-safe. The error describes how the connection broke.
     pub async fn next(&mut self) -> Result<Out, String> {
         loop {
             let message = match tokio::time::timeout(SILENCE_MAX, self.0.next()).await {

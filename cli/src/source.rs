@@ -1,8 +1,8 @@
-//! Getting the source of a project to the cluster.
+//! Uploads the source of a project to the cluster.
 //!
-//! The directory of the project file is packed, and uploaded unless the cluster has it already. Workloads whose `dir` is
-//! in it run from that artifact, on any node; one with another `dir` runs in that directory of its node. An image is built of
-//! the directory of its Dockerfile alone.
+//! The directory of the project file is packed, and uploaded unless the cluster already has it. Workloads whose `dir`
+//! is inside it run from that artifact, on any node. A workload with another `dir` runs in that directory on its node.
+//! An image is built from only the directory of its Dockerfile.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -20,26 +20,26 @@ use crate::commands::Session;
 use crate::error::{Exit, Failure};
 use crate::output::count;
 
-/// Bytes of one request: on a slow line it is done within its time.
+/// Bytes per upload request, small enough to meet the request timeout on a slow connection.
 const PART: u64 = 4 << 20;
-/// How long nothing may come nearer to being stored.
+/// Maximum time an upload may go without progress.
 const STUCK: Duration = Duration::from_secs(120);
-/// Pause between two looks whether most servers have it.
+/// Interval between checks of whether a majority of the servers has the artifact.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Where the sources of a project are on this machine.
+/// Local directories that hold a project's sources.
 #[derive(Debug)]
 pub struct Sources {
     /// The directory of the project file.
     pub base: PathBuf,
-    /// What each workload is built of.
+    /// The build source of each workload.
     pub built: BTreeMap<Name, BuildSource>,
 }
 
-/// Uploads what workloads of `spec` run from, or are built of, and says so in it.
+/// Uploads the sources that the workloads run from or are built from, and records the artifacts in `spec`.
 ///
 /// # Errors
-/// When a directory cannot be packed, or the cluster does not take it.
+/// Fails if a directory cannot be packed or the cluster rejects it.
 pub async fn attach(session: &Session, spec: &mut ProjectSpec, sources: &Sources) -> Result<(), Failure> {
     let Sources { base, built } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
@@ -96,14 +96,14 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         }
         let before = (artifact.received, artifact.holders.len());
         let offset = artifact.received.0.min(size.0);
-        // Whole on this server, which could not tell the others yet: sending nothing makes it try again.
+        // If this server has the whole artifact but could not notify the others yet, an empty upload makes it retry.
         if offset < size.0 || artifact.size.is_none() {
             let mut part = vec![0; (size.0 - offset).min(PART) as usize];
             file.read_exact_at(&mut part, offset).map_err(|error| failed(error.to_string()))?;
             let query = [("offset", offset.to_string()), ("size", size.0.to_string())];
             match client.put_bytes::<Artifact>(&path, &query, part, &what).await {
                 Ok(answer) => artifact = answer.value,
-                // Somebody else uploads the same; it counts for us too.
+                // Another client is uploading the same artifact, and its progress counts for this upload too.
                 Err(failure) if failure.exit == Exit::Conflict => {
                     tokio::time::sleep(LOOK_AGAIN).await;
                     artifact = client.get::<Artifact>(&path, &[], &what).await?.value;

@@ -1,7 +1,7 @@
-//! Which workload or copy a word means: `web`, `staging/web`, `shop/staging/web`, `web-0`.
+//! Resolves a name such as `web`, `staging/web`, `shop/staging/web` or `web-0` to a workload or replica.
 //!
-//! The server is asked for the workloads of that name; the project file here and the context decide between several, and what
-//! remains in doubt is refused with the candidates.
+//! The server is queried for workloads with that name. The local project file and the context choose among several
+//! matches. A name that remains ambiguous is rejected with the list of candidates.
 
 use optimus_common::reason::code;
 use optimus_common::{Name, WorkloadKey};
@@ -9,10 +9,10 @@ use optimus_common::{Name, WorkloadKey};
 use crate::client::Client;
 use crate::error::{Exit, Failure, nearest};
 
-/// Most candidates listed in an error.
+/// Maximum number of candidates listed in an error.
 const CANDIDATES_MAX: usize = 10;
 
-/// Project and environment as far as they are known.
+/// An optional project and environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scope {
     pub project: Option<Name>,
@@ -25,7 +25,7 @@ impl Scope {
             && self.environment.as_ref().is_none_or(|environment| *environment == key.environment)
     }
 
-    /// The query that narrows a list to this scope.
+    /// Returns the query parameters that filter a list to this scope.
     pub fn query(&self) -> Vec<(&'static str, String)> {
         let mut query = Vec::new();
         if let Some(project) = &self.project {
@@ -37,14 +37,14 @@ impl Scope {
         query
     }
 
-    /// What is in both; none when nothing can be.
+    /// Returns the intersection of two scopes, or `None` if they are disjoint.
     pub fn and(&self, other: &Scope) -> Option<Scope> {
         let apart = |a: &Option<Name>, b: &Option<Name>| a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b);
         let disjoint = apart(&self.project, &other.project) || apart(&self.environment, &other.environment);
         (!disjoint).then(|| self.or(other))
     }
 
-    /// What `self` leaves open, taken from `other`.
+    /// Fills the unset parts of `self` from `other`.
     #[must_use]
     pub fn or(&self, other: &Scope) -> Scope {
         Scope {
@@ -54,25 +54,27 @@ impl Scope {
     }
 }
 
-/// A word that names a workload or a copy, taken apart.
+/// A parsed workload or replica name with its optional scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub scope: Scope,
-    /// Workload or copy.
+    /// Name of the workload or replica.
     pub name: Name,
 }
 
-/// What an address turned out to mean.
+/// The workload, and optionally the replica, that a name resolved to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     pub key: WorkloadKey,
-    /// `web-0`, when a copy was named.
+    /// Set if a replica such as `web-0` was named.
     pub copy: Option<Name>,
 }
 
 impl Address {
+    /// Parses `name`, `env/name` or `project/env/name`.
+    ///
     /// # Errors
-    /// Exit code 2 when a part is not a name, or there are more than three.
+    /// Exit code 2 if a part is not a valid name, or there are more than three parts.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         let parts: Vec<&str> = text.split('/').collect();
         let name = |part: &str| {
@@ -95,11 +97,11 @@ impl Address {
         Ok(Address { scope: Scope { project, environment }, name: name(last)? })
     }
 
-    /// `web` when the name could be that of copy `web-0`, or of its release command, `web-release`.
+    /// Returns `web` if the name could be its replica `web-0` or its release command `web-release`.
     fn workload_of_copy(&self) -> Option<Name> {
         let (workload, index) = self.name.as_str().rsplit_once('-')?;
         if index == "release" {
-            return Name::new(workload).ok(); // its release command
+            return Name::new(workload).ok(); // the workload's release command
         }
         let canonical = index == "0" || !index.starts_with('0');
         index.parse::<u32>().ok().filter(|_| canonical)?;
@@ -107,7 +109,7 @@ impl Address {
     }
 }
 
-/// What an address means among the workloads there are.
+/// The result of matching a name against the existing workloads.
 #[derive(Debug, PartialEq, Eq)]
 enum Choice {
     One(Found),
@@ -115,10 +117,10 @@ enum Choice {
     None,
 }
 
-/// `defaults` only decides between several.
+/// Matches a name against `keys`. `defaults` is used only to choose among several matches.
 fn choose(address: &Address, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Choice {
     let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.holds(key)).collect() };
-    // A workload may itself be called `web-0`: the exact name comes first.
+    // A workload can itself be named `web-0`, so an exact match takes precedence.
     let (mut matches, mut copy) = (named(&address.name), None);
     if matches.is_empty()
         && let Some(workload) = address.workload_of_copy()
@@ -138,10 +140,10 @@ fn choose(address: &Address, scope: &Scope, defaults: &Scope, keys: &[WorkloadKe
     }
 }
 
-/// Finds what `text` names. `scope` is `--project` and `--env`.
+/// Resolves `text` to a workload or replica. `scope` comes from `--project` and `--env`.
 ///
 /// # Errors
-/// Exit code 3 when there is no such workload, 2 when several are meant.
+/// Exit code 3 if there is no such workload, or 2 if the name is ambiguous.
 pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<Found, Failure> {
     let address = Address::parse(text)?;
     let scope = address.scope.or(scope);
@@ -164,7 +166,7 @@ pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scop
     }
 }
 
-/// The workloads of a scope that a filter lets through, by nothing but their names.
+/// Lists the keys of the workloads in `scope` that match `filter`.
 async fn keys_in(client: &Client, scope: &Scope, filter: Option<String>, what: &str) -> Result<Vec<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("fields", "project,environment,workload".to_owned()));
@@ -172,7 +174,7 @@ async fn keys_in(client: &Client, scope: &Scope, filter: Option<String>, what: &
     Ok(client.list("/v1/workloads", &query, what).await?.items)
 }
 
-/// Several workloads fit.
+/// Builds the error for a name that matches several workloads.
 pub fn ambiguous(text: &str, keys: &[WorkloadKey]) -> Failure {
     let mut failure = Failure::usage(format!("`{text}` may mean {} workloads", keys.len()));
     failure.detail = keys.iter().take(CANDIDATES_MAX).map(ToString::to_string).collect();
@@ -208,7 +210,7 @@ mod tests {
         Scope { project: project.map(name), environment: environment.map(name) }
     }
 
-    /// What `text` means, in one line.
+    /// Resolves `text` and describes the result in one line.
     fn told(text: &str, defaults: &Scope, all: &[&str]) -> String {
         let address = Address::parse(text).unwrap();
         match choose(&address, &address.scope, defaults, &keys(all)) {

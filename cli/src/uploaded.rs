@@ -1,4 +1,5 @@
-//! Folders that were uploaded in a browser, read as `optimus deploy` reads those of its machine: [`ReadSources`] of a server.
+//! The server's implementation of [`ReadSources`]: reads a directory uploaded from a browser the way `optimus deploy`
+//! reads a local one.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,14 +13,14 @@ use optimus_common::spec::{self, Context, Driver, Parsed, WorkloadSpec};
 use optimus_control_plane::sources::{ReadSources, UPLOADED_MAX, Unreadable};
 use optimus_host::bundle::contents;
 
-/// Most files of an uploaded folder.
+/// Maximum number of files in an uploaded directory.
 const FILES_MAX: usize = 20_000;
-/// Where the folder seems to be.
+/// Virtual path of the uploaded directory.
 const BASE: &str = "/.uploaded";
 
 pub struct Uploaded;
 
-/// The files below a directory of the folder.
+/// A view of one subdirectory of the upload.
 struct Folder<'f> {
     files: &'f BTreeMap<String, Option<Vec<u8>>>,
     at: String,
@@ -83,7 +84,7 @@ impl ReadSources for Uploaded {
     }
 }
 
-/// Fills in what the file leaves to be found out.
+/// Runs build detection for the workloads whose build the file leaves unspecified.
 fn complete(parsed: &mut Parsed, files: &BTreeMap<String, Option<Vec<u8>>>, containers: bool) -> Result<(), Unreadable> {
     for (name, source) in &parsed.sources {
         let Some(workload) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
@@ -98,7 +99,8 @@ fn complete(parsed: &mut Parsed, files: &BTreeMap<String, Option<Vec<u8>>>, cont
     Ok(())
 }
 
-/// Has a workload run from the folder, or be built of it. `built` is where it is built, if it is.
+/// Points a workload at the uploaded artifact, to run from it or be built from it. `built` is the build directory, if
+/// the workload has a build.
 fn attach(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Digest) -> Result<(), &'static str> {
     if workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) {
         if built.is_some_and(|dir| dir != Path::new(BASE)) {
@@ -151,7 +153,7 @@ mod tests {
         assert_eq!(answer.found.as_deref(), Some("Python with Flask"));
         let (name, spec) = answer.request.spec.workloads.first_key_value().unwrap();
         assert_eq!((name.as_str(), spec.artifact.is_some(), spec.build.is_some(), spec.dir.as_deref()), ("shop", true, true, None));
-        // What it says is a project file, and read again as one.
+        // The generated text is a valid project file and yields the same spec.
         let again = read(&[("app.py", app), ("requirements.txt", "flask\n")], answer.source.as_deref().unwrap()).unwrap();
         assert_eq!((again.request.spec, again.found), (answer.request.spec, None));
     }

@@ -1,4 +1,4 @@
-//! `optimus access`
+//! `optimus access`: manages users, roles, role bindings, API keys and sessions.
 
 use optimus_common::api::access::{
     AccessCheck, ApiKey, Binding, BindingRequest, KeyAnswer, KeyRequest, NewUser, PasswordRequest, Place, Role, RoleRequest,
@@ -32,37 +32,37 @@ pub struct Args {
 /// `--in shop/prod`
 #[derive(Debug, Clone, clap::Args)]
 struct In {
-    /// `project` or `project/env`; everywhere unless given
+    /// Scope, as `project` or `project/env` [default: the whole cluster]
     #[arg(long = "in", value_name = "PLACE")]
     place: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List who has which role where
+    /// List role bindings
     #[command(before_help = "Examples:\n  optimus access ls")]
     Ls,
-    /// List users, add and remove them
+    /// List, add and remove users
     #[command(before_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
     Users {
         #[command(subcommand)]
         what: Option<Users>,
     },
-    /// List roles and what they may do, make and remove them
+    /// List, create and remove roles
     #[command(before_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
     Roles {
         #[command(subcommand)]
         what: Option<Roles>,
     },
-    /// Give somebody a role
+    /// Grant a role to a user or group
     #[command(
         before_help = "Examples:\n  optimus access grant ana developer --in shop/prod\n  optimus access grant --group platform operator"
     )]
     Grant(Binds),
-    /// Take a role away again
+    /// Revoke a role from a user or group
     #[command(before_help = "Examples:\n  optimus access revoke ana developer --in shop/prod")]
     Revoke(Binds),
-    /// List API keys, make and revoke them
+    /// List, create and revoke API keys
     #[command(
         before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --from 10.0.0.0/8 --ttl 90d"
     )]
@@ -70,35 +70,35 @@ enum What {
         #[command(subcommand)]
         what: Option<Keys>,
     },
-    /// List identity providers people log in with, set and remove them
+    /// Manage identity providers for single sign-on (SSO)
     #[command(before_help = providers::EXAMPLES)]
     Providers {
         #[command(subcommand)]
         what: Option<providers::What>,
     },
-    /// Show, or set, the address by which others know this cluster that check the tokens of workloads
+    /// Show or set the issuer URL of workload identity tokens
     #[command(before_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
     Issuer {
-        /// `https://...`; `none` for the cluster's id alone
+        /// An `https://` URL, or `none` to use only the cluster ID
         url: Option<String>,
     },
-    /// Refuse all access tokens made so far, if a key that signs them may have been read; sessions go on
+    /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
     #[command(before_help = "Examples:\n  optimus access replace-signing-key")]
     ReplaceSigningKey,
-    /// List sessions, and end one
+    /// List or revoke sessions
     #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 0193...")]
     Sessions {
         #[command(subcommand)]
         what: Option<Sessions>,
     },
-    /// Say whether somebody may do something, and why (exit code 4 if not)
+    /// Check whether a user has a permission, and why (exit code 4 if denied)
     #[command(before_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
     Can {
         user: UserName,
-        /// A permission; `optimus access roles` names them
+        /// Permission to check; `optimus access roles` lists them
         #[arg(value_name = "VERB")]
         permission: String,
-        /// `project`, `project/env` or `project/env/workload`; the cluster unless given
+        /// `project`, `project/env` or `project/env/workload` [default: the cluster]
         object: Option<String>,
     },
     /// Change your own password
@@ -108,30 +108,30 @@ enum What {
 
 #[derive(Debug, clap::Subcommand)]
 enum Users {
-    /// List users with what they may do
+    /// List users and their roles
     Ls,
     /// Show one user
     Show { name: UserName },
-    /// Add a user; the password is asked for, or the first line of standard input
+    /// Add a user; the password is prompted for, or read from the first line of standard input
     #[command(
         before_help = "Examples:\n  optimus access users add ana --role developer --in shop\n  optimus access users add ci --no-password"
     )]
     Add {
         name: UserName,
-        /// They cannot log in, but have API keys
+        /// Create a user who cannot log in and uses only API keys
         #[arg(long)]
         no_password: bool,
-        /// Give them this role at once
+        /// Also grant this role
         #[arg(long)]
         role: Option<Name>,
         #[command(flatten)]
         place: In,
     },
-    /// Set another password for a user; their sessions end
+    /// Reset a user's password and end their sessions
     Passwd { name: UserName },
-    /// Refuse every credential of a user, and end their sessions
+    /// Disable a user: reject all their credentials and end their sessions
     Disable { name: UserName },
-    /// Take a disabled user's credentials again
+    /// Enable a disabled user
     Enable { name: UserName },
     /// Remove a user with their roles, keys and sessions
     Rm { name: UserName },
@@ -139,23 +139,23 @@ enum Users {
 
 #[derive(Debug, clap::Subcommand)]
 enum Roles {
-    /// List roles and what they may do
+    /// List roles and their permissions
     Ls,
     /// Show one role
     Show { name: Name },
-    /// Make a role, or set what it may do
+    /// Create a role or replace its permissions
     Set {
         name: Name,
         #[arg(required = true, value_name = "PERMISSION")]
         permissions: Vec<String>,
     },
-    /// Remove a role that nobody has
+    /// Remove a role that is not granted to anyone
     Rm { name: Name },
 }
 
 #[derive(Debug, clap::Args)]
 struct Binds {
-    /// A user, or with --group a group of the identity provider
+    /// User name, or with --group a group of the identity provider
     who: String,
     role: Name,
     #[arg(long)]
@@ -168,23 +168,23 @@ struct Binds {
 enum Keys {
     /// List API keys
     Ls,
-    /// Make an API key; it is printed once, alone on standard output
+    /// Create an API key; it is shown once, as the only text on standard output
     Add {
-        /// What you call it
+        /// Label for the key
         label: String,
-        /// Whom it acts for; you unless given
+        /// User the key acts as [default: you]
         #[arg(long)]
         user: Option<UserName>,
-        /// Only these permissions, with commas between
+        /// Limit the key to these comma-separated permissions
         #[arg(long, value_name = "PERMISSIONS", value_delimiter = ',')]
         only: Vec<String>,
-        /// Only in these places: `project` or `project/env`
+        /// Limit the key to these scopes: `project` or `project/env`
         #[arg(long = "in", value_name = "PLACE")]
         places: Vec<String>,
-        /// Taken only from these networks, such as 10.0.0.0/8, or addresses
+        /// Accept the key only from these addresses or networks, such as 10.0.0.0/8
         #[arg(long = "from", value_name = "NETWORK")]
         networks: Vec<Network>,
-        /// How long it is good, such as 90d; until it is revoked unless given
+        /// Lifetime of the key, such as 90d [default: until revoked]
         #[arg(long, value_name = "TIME")]
         ttl: Option<Span>,
     },
@@ -196,11 +196,11 @@ enum Keys {
 enum Sessions {
     /// List sessions
     Ls,
-    /// End a session
+    /// Revoke a session
     Rm { id: SessionId },
 }
 
-/// `shop` or `shop/prod`; a workload behind it is in its environment.
+/// Parses a scope such as `shop` or `shop/prod`. A workload path resolves to its environment.
 fn place(text: Option<&str>) -> Result<Place, Failure> {
     let Some(text) = text else { return Ok(Place::default()) };
     let parts: Vec<Option<Name>> = text.split('/').map(|part| Name::new(part).ok()).collect();
@@ -214,7 +214,7 @@ fn place(text: Option<&str>) -> Result<Place, Failure> {
     }
 }
 
-/// ` (only deploy, in shop)`
+/// Formats the restrictions of an API key, such as ` (only deploy, in shop)`.
 pub fn limits(key: &ApiKey) -> String {
     let only = key.permissions.as_ref().map(|names| format!("only {}", names.join(", ")));
     let places: Vec<String> = key.places.iter().map(Place::to_string).collect();
@@ -268,7 +268,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-/// Typed twice on a terminal, where nobody sees a slip.
+/// Reads a new password. On a terminal it is entered twice, because typos in hidden input go unnoticed.
 fn twice(prompt: &str, terminal: &Terminal) -> Result<optimus_common::secret::SecretValue, Failure> {
     let typed = password(prompt, terminal)?;
     if terminal.stdin_tty && password("Once more: ", terminal)? != typed {
@@ -418,7 +418,7 @@ async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
     }
 }
 
-/// What a user logs in with.
+/// Describes how a user authenticates.
 fn comes_by(user: &User) -> String {
     match (user.disabled, &user.provider, user.password) {
         (true, ..) => "disabled".to_owned(),

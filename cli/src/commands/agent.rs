@@ -1,4 +1,4 @@
-//! `optimus agent`
+//! `optimus agent`: flags and configuration of the node agent.
 
 use std::fs;
 use std::io::Read;
@@ -16,51 +16,53 @@ pub const EXAMPLES: &str = "Examples:
   OPTIMUS_JOIN_TOKEN=opt_join_... optimus agent
   optimus agent                                go on after the first join";
 
-/// Longest join token read from a file.
+/// Maximum size of a join token file.
 const TOKEN_MAX: u64 = 16 * 1024;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Join token; needed the first time only. Other users of this machine see flags: prefer --join-file or the variable
+    /// Join token, needed only on first start. Other local users can see flags, so prefer --join-file or the
+    /// environment variable
     #[arg(long, value_name = "TOKEN", env = "OPTIMUS_JOIN_TOKEN", hide_env_values = true)]
     join: Option<String>,
-    /// File with the join token
+    /// Read the join token from a file
     #[arg(long, value_name = "FILE")]
     join_file: Option<PathBuf>,
-    /// Where the agent keeps what it knows [default: /var/lib/optimus/agent for root, else $XDG_DATA_HOME/optimus/agent]
+    /// Data directory [default: /var/lib/optimus/agent for root, else $XDG_DATA_HOME/optimus/agent]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Ports given to workloads that ask for any
+    /// Range of ports assigned dynamically to workloads
     #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = port_range)]
     ports: RangeInclusive<u16>,
-    /// Address others reach this host's workloads at [default: the one used to reach the server]
+    /// Address at which this node's workloads are reachable [default: the one used to reach the server]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Name of this host [default: its host name]
+    /// Name of this node [default: its host name]
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
-    /// User workloads run as unless their file names one [default: for root each one of its own, else the agent's]
+    /// User to run workloads as, unless the project file sets one [default: a dynamic user if root, else the agent's
+    /// user]
     #[arg(long, value_name = "USER")]
     workload_user: Option<String>,
-    /// Play workloads instead of running them: each does what its variable MOCK says. For demos and tests
+    /// Simulate workloads instead of running them, as scripted by their MOCK variable. For demos and tests
     #[arg(long)]
     mock: bool,
 }
 
-/// How to run the agent.
+/// Resolved configuration of the agent.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AgentConfig {
-    /// Text of the join token, trimmed; not checked further.
+    /// The join token, trimmed but not validated.
     pub join: Option<String>,
     /// Created if missing.
     pub data_dir: PathBuf,
     /// Dynamic ports, first to last; never empty, never below 1024.
     pub ports: RangeInclusive<u16>,
     pub address: Option<IpAddr>,
-    /// Unset: the host name.
+    /// Defaults to the host name.
     pub name: Option<Name>,
     pub workload_user: Option<String>,
-    /// Play workloads instead of running them.
+    /// Simulate workloads instead of running them.
     pub mock: bool,
 }
 
@@ -76,7 +78,7 @@ impl Args {
     pub fn config(self) -> Result<AgentConfig, Failure> {
         let Args { join, join_file, data_dir: dir, ports, address, name, workload_user, mock } = self;
         let join = match join_file {
-            // The file is named on the command line, which comes before the environment.
+            // A command-line flag takes precedence over the environment.
             Some(file) => Some(read_token(&file)?),
             None => join,
         };

@@ -1,4 +1,4 @@
-//! `optimus api`: any request, with the credential at hand; and which verb does the same.
+//! `optimus api`: sends raw authenticated requests, and lists the CLI equivalent of each API operation.
 
 use std::io::{Read, Write};
 
@@ -19,39 +19,40 @@ pub const EXAMPLES: &str = "Examples:
   optimus api PATCH /v1/projects/shop/envs/prod '{\"protected\": true}'
   optimus api PUT /v2/pools/gpu @pool.json -H 'If-Match: *'";
 
-/// Largest body sent.
+/// Maximum size of a request body.
 const BODY_MAX: u64 = optimus_control_plane::api::BODY_MAX as u64;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// GET unless given
+    /// HTTP method [default: GET]
     #[arg(value_name = "METHOD")]
     first: Option<String>,
-    /// `/v1/...` with its query; without one everything that can be asked is listed
+    /// Path and query, such as `/v1/...`; omit it to list all operations
     #[arg(value_name = "PATH")]
     second: Option<String>,
-    /// JSON, `@FILE`, or `-` for standard input
+    /// Request body: JSON, `@FILE`, or `-` for standard input
     #[arg(value_name = "BODY")]
     body: Option<String>,
-    /// A header to send; may be given more than once
+    /// Add a request header (repeatable)
     #[arg(long, short = 'H', value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Ask for all pages of a list; each item is a line
+    /// Fetch all pages of a list and print one item per line
     #[arg(long)]
     paginate: bool,
 }
 
-/// The verb that does what an operation does, or, for those without one, why there is none.
+/// The CLI command for an API operation, or the reason why there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Verb(&'static str),
-    /// It serves programs, or is a part of what a verb does.
+    /// The operation is meant for programs, or is one step of a command.
     Nobody(&'static str),
 }
 
 use By::{Nobody, Verb};
 
-/// Every operation of the API is here, which a test sees to: what programs can do, people can.
+/// The CLI equivalent of every API operation. A test checks that the table is complete, so the CLI keeps up with the
+/// API.
 const VERBS: &[(&str, By)] = &[
     ("healthz", Nobody("for load balancers")),
     ("readyz", Nobody("for load balancers")),
@@ -239,13 +240,13 @@ const VERBS: &[(&str, By)] = &[
     ("remove_server", Verb("cluster leave")),
 ];
 
-/// How people do what an operation does. To change something in part is what its verb for setting does.
+/// Looks up the CLI equivalent of an operation. A `patch_*` operation falls back to the entry for `set_*`.
 fn by(id: &str) -> Option<By> {
     let of = |id: &str| VERBS.iter().find(|(known, _)| *known == id).map(|(_, by)| *by);
     of(id).or_else(|| of(&format!("set_{}", id.strip_prefix("patch_")?)))
 }
 
-/// An operation of the document that this binary has embedded.
+/// An operation in the embedded OpenAPI document.
 struct Operation {
     id: String,
     method: String,
@@ -323,7 +324,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
     let mut out = std::io::stdout().lock();
     let mut last = b'\n';
-    // As it comes: an answer may go on for ever.
+    // Write chunks as they arrive: the response may be an endless stream.
     session
         .client
         .raw(method, path, &headers, body, &what, |piece| {
@@ -338,7 +339,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-/// Every item of a list, page by page.
+/// Prints every item of a list, page by page.
 async fn pages(session: &Session, path: &str, headers: &[(String, String)], what: &str) -> Result<(), Failure> {
     let mut target = path.to_owned();
     loop {
@@ -369,7 +370,7 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    /// Whether there is such a verb.
+    /// Returns whether `words` names an existing subcommand.
     fn is_verb(words: &str) -> bool {
         let mut command = Cli::command();
         words.split(' ').all(|word| match command.find_subcommand(word).cloned() {

@@ -1,4 +1,4 @@
-//! `optimus audit`
+//! `optimus audit`: lists, verifies and exports the audit log.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -31,31 +31,31 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List the newest rows, the latest last
+    /// List recent audit records, oldest first
     #[command(before_help = "Examples:\n  optimus audit ls --user ana -n 200")]
     Ls {
-        /// Only what this user did, or was denied
+        /// Show only this user's actions and denied requests
         #[arg(long)]
         user: Option<String>,
-        /// How many
+        /// Number of records to show
         #[arg(short = 'n', long, default_value_t = 50)]
         lines: usize,
     },
-    /// Check that no row was changed, dropped or put in between
+    /// Verify that no record was modified, removed or inserted
     #[command(
         before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json     # kept from better times\n  optimus audit verify audit.jsonl --keys keys.json"
     )]
     Verify {
-        /// A file that `optimus audit export` wrote; the server's log unless given
+        /// File written by `optimus audit export` [default: the log on the server]
         file: Option<PathBuf>,
-        /// The cluster's public keys, to check what it signed in the file
+        /// File with the cluster's public keys, to verify the signatures in the export
         #[arg(long, value_name = "FILE", requires = "file")]
         keys: Option<PathBuf>,
     },
-    /// Write all rows the server has, the oldest first, as JSON lines
+    /// Export all records as JSON lines, oldest first
     #[command(before_help = "Examples:\n  optimus audit export > audit.jsonl\n  optimus audit export --after 1200 >> audit.jsonl")]
     Export {
-        /// Only rows after this number
+        /// Export only records after this number
         #[arg(long, default_value_t = 0)]
         after: u64,
     },
@@ -77,7 +77,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         }
         Some(What::Export { after }) => {
             let mut out = io::stdout().lock();
-            // Signed before the rows are read, so that all up to there must follow.
+            // Fetch the signed head before the records, so that the export must contain every record up to it.
             let head = session.client.get::<AuditHead>("/v1/audit/head", &[], "cannot read the audit log").await?.value;
             if head.number > *after {
                 writeln!(out, "{}", serde_json::to_string(&head).map_err(io::Error::from)?)?;
@@ -92,7 +92,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-/// All rows after a number, the oldest first, page by page.
+/// Visits all records after number `after`, oldest first, page by page.
 async fn each(session: &Session, after: u64, mut take: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut after = after;
     loop {
@@ -133,6 +133,7 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
     Ok(())
 }
 
+/// Numbers of the first and last verified records. Both are 0 if there are none.
 #[derive(Default)]
 struct Count {
     first: u64,
@@ -167,7 +168,7 @@ impl Count {
     }
 }
 
-/// The rows of a file, if all are as they were written.
+/// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
 fn verified(path: &PathBuf, keys: Option<&PathBuf>) -> Result<Count, Failure> {
     let what = format!("cannot check {}", path.display());
     let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
@@ -176,7 +177,7 @@ fn verified(path: &PathBuf, keys: Option<&PathBuf>) -> Result<Count, Failure> {
     let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("the keys: {error}"))));
     let keys = keys.transpose()?;
     let (mut chain, mut count) = (Chain::default(), Count::default());
-    // What the cluster signed of a row that is still to come.
+    // A signed head whose record has not been reached yet.
     let mut signed: Option<jwt::AuditHead> = None;
     for line in BufReader::new(file).lines() {
         let line = line.map_err(|error| failed(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! `optimus backup`
+//! `optimus backup`: creates, browses, verifies, restores and removes backups.
 
 use std::io::BufRead as _;
 use std::path::{Path, PathBuf};
@@ -37,9 +37,9 @@ pub const EXAMPLES: &str = "Examples:
   optimus backup rm db 4f1a09                     remove one; asks first
   optimus backup keys create                      a key for the day the cluster is gone";
 
-/// Pieces of an archive that wait to be unpacked.
+/// Maximum number of downloaded chunks queued for unpacking.
 const PIECES_WAITING: usize = 4;
-/// How often people are told how far it is.
+/// Interval between progress updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -50,17 +50,17 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Back up the volumes of a workload now, or directories of a node that are no workload's
+    /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
         before_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --on host-1"
     )]
     Run {
-        /// `db`, `env/db` or `project/env/db`; for directories a new name, `project/env/name`
+        /// `db`, `env/db` or `project/env/db`; for directories, a new name as `project/env/name`
         workload: String,
-        /// A whole path on a node whose operator allows it; may be repeated. Needs --on
+        /// Absolute path of a directory that the node's operator allows (repeatable). Requires --on
         #[arg(long = "directory", value_name = "PATH", requires = "on")]
         directories: Vec<String>,
-        /// The node with the directories
+        /// Node that holds the directories
         #[arg(long, value_name = "NODE", requires = "directories")]
         on: Option<String>,
         #[command(flatten)]
@@ -68,7 +68,7 @@ enum What {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// List workloads with backups, or the backups of one
+    /// List workloads that have backups, or the backups of one workload
     #[command(before_help = "Examples:\n  optimus backup ls\n  optimus backup ls db")]
     Ls {
         /// `db`, `env/db` or `project/env/db`
@@ -76,49 +76,49 @@ enum What {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Show what is in a backup
+    /// List the files in a backup
     #[command(before_help = "Examples:\n  optimus backup show db 4f1a09\n  optimus backup show db 4f1a09 /data/reports")]
     Show {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Its id, or the beginning of it
+        /// Backup ID or ID prefix
         backup: String,
-        /// A directory; at the top are the volumes
+        /// Directory in the backup; the top level holds the volumes
         path: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Copy a file or directory of a backup to here
+    /// Download a file or directory from a backup
     #[command(
         before_help = "Examples:\n  optimus backup get db 4f1a09 /data/reports\n  optimus backup get db 4f1a09 /data/reports/may.csv old.csv"
     )]
     Get {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Id of the backup, or the beginning of it
+        /// Backup ID or ID prefix
         backup: String,
-        /// What, as a path in the backup; at the top are the volumes
+        /// Path in the backup; the top level holds the volumes
         path: String,
-        /// Where it goes: into a directory that is there, else under this name
+        /// Local destination: an existing directory to copy into, or a new name
         #[arg(default_value = ".")]
         to: PathBuf,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Restore volumes: in place, after the workload was stopped, or beside what is there
+    /// Restore a backup in place, which stops the workload, or into new volumes
     #[command(
         before_help = "Examples:\n  optimus backup restore db                          the newest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"   the newest one of before\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --beside --path /data/reports"
     )]
     Restore(RestoreArgs),
-    /// Check that everything is there which the backups of a workload need
+    /// Check the integrity of a workload's backups
     #[command(before_help = "Examples:\n  optimus backup check db\n  optimus backup check db --read-data")]
     Check {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Also read all data, and compare it with what was written
+        /// Also read and verify all data
         #[arg(long)]
         read_data: bool,
-        /// Check the copies in this place of `copies_to` instead
+        /// Check the copies at this `copies_to` destination instead
         #[arg(long, value_name = "PLACE")]
         copies_in: Option<String>,
         #[command(flatten)]
@@ -126,12 +126,12 @@ enum What {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Restore the newest backup on trial: where nothing else is, with the check of its policy, and removed again
+    /// Run a restore drill: restore the newest backup in isolation, run the policy's check, then clean up
     #[command(before_help = "Examples:\n  optimus backup drill db\n  optimus backup drill db --copies-in s3://acme-backups/optimus")]
     Drill {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Try the newest copy in this place of `copies_to` instead
+        /// Use the newest copy at this `copies_to` destination instead
         #[arg(long, value_name = "PLACE")]
         copies_in: Option<String>,
         #[command(flatten)]
@@ -139,38 +139,38 @@ enum What {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Call off what is being done with the backups of a workload: a backup leaves none, a restore leaves what was there
+    /// Cancel a backup operation; a cancelled backup is discarded, and a cancelled restore keeps the existing data
     #[command(
         before_help = "Examples:\n  optimus backup cancel db       what is under way\n  optimus backup cancel db 12    one that waits for its turn"
     )]
     Cancel {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Its number, as it was told when it was asked for
+        /// Number of the operation, as printed when it was requested
         number: Option<u64>,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Remove backups, each with its copies in further places; their data goes a week later
+    /// Remove backups and their copies at other destinations; the data is deleted a week later
     #[command(
         before_help = "Examples:\n  optimus backup rm db 4f1a09             asks for the name first\n  optimus backup rm db 4f1a09 77c0de --yes\n  optimus backup rm shop/prod/old --all   what a workload has left that is gone"
     )]
     Rm {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Their ids, or the beginnings of them
+        /// Backup IDs or ID prefixes
         #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
         backups: Vec<String>,
-        /// All there are
+        /// Remove all backups of the workload
         #[arg(long)]
         all: bool,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Show how much space backups take: in each repository, or in that of a workload as it is now
+    /// Show the storage used by each repository, or the current usage of one workload's repository
     #[command(before_help = "Examples:\n  optimus backup usage\n  optimus backup usage db")]
     Usage {
         /// `db`, `env/db` or `project/env/db`
@@ -178,13 +178,13 @@ enum What {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Show when the recovery key was made, or make one
+    /// Show when the recovery key was created, or create one
     #[command(before_help = "Examples:\n  optimus backup keys\n  optimus backup keys create")]
     Keys {
         #[command(subcommand)]
         what: Option<KeysWhat>,
     },
-    /// Test a recovery key that somebody wrote down
+    /// Verify a saved recovery key
     #[command(
         before_help = "Examples:\n  optimus backup verify-recovery-key           asks for it\n  optimus backup verify-recovery-key < key.txt"
     )]
@@ -193,10 +193,10 @@ enum What {
 
 #[derive(Debug, clap::Subcommand)]
 enum KeysWhat {
-    /// Make a recovery key and print it, once: with it, restic and a repository, backups open without the cluster
+    /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
     #[command(before_help = "Examples:\n  optimus backup keys create")]
     Create,
-    /// Give the repositories of an environment another password. The recovery key stays as it is
+    /// Rotate the repository password of an environment; the recovery key does not change
     #[command(before_help = "Examples:\n  optimus backup keys rotate shop/prod")]
     Rotate {
         /// PROJECT/ENV
@@ -208,28 +208,28 @@ enum KeysWhat {
 struct RestoreArgs {
     /// `db`, `env/db` or `project/env/db`
     workload: String,
-    /// Id of the backup, or the beginning of it
+    /// Backup ID or ID prefix
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     backup: Option<String>,
-    /// The newest backup of before: `2h` ago, `2026-05-04 12:30`, or RFC 3339
+    /// Point in time to restore, from the newest backup before it: `2h` (ago), `2026-05-04 12:30`, or RFC 3339
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<Timestamp>,
-    /// Only this, as a path in the backup; may be repeated. Needs --beside
+    /// Restore only this path of the backup (repeatable). Requires --beside
     #[arg(long = "path", value_name = "PATH", requires = "beside")]
     paths: Vec<String>,
-    /// Into new volumes beside what is there
+    /// Restore into new volumes and leave the existing ones untouched
     #[arg(long)]
     beside: bool,
-    /// Into this environment of the project. Needs --beside
+    /// Restore into this environment of the project. Requires --beside
     #[arg(long, value_name = "ENV", requires = "beside")]
     into: Option<Name>,
-    /// On this node, if it reaches the backups. Needs --beside
+    /// Restore on this node, which must be able to reach the backups. Requires --beside
     #[arg(long, value_name = "NODE", requires = "beside")]
     on: Option<String>,
-    /// Only say what would be restored
+    /// Show what would be restored without restoring it
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -323,7 +323,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-/// A full name also means a workload that is gone: its backups are not.
+/// Resolves a workload name. A fully qualified name is not looked up, because backups outlive their workload.
 async fn find(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, Failure> {
     let names: Vec<Name> = word.split('/').filter_map(|part| Name::new(part).ok()).collect();
     match <[Name; 3]>::try_from(names) {
@@ -332,7 +332,7 @@ async fn find(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, 
     }
 }
 
-/// `12.3 MiB`
+/// Formats a byte count, such as `12.3 MiB`.
 fn size(bytes: u64) -> String {
     let (mut size, mut unit) = (bytes as f64, "B");
     for next in ["KiB", "MiB", "GiB", "TiB"] {
@@ -348,14 +348,14 @@ fn short(id: &str) -> &str {
     id.get(..10).unwrap_or(id)
 }
 
-/// Where a repository is: `host-1`, `host-1:/mnt/backup`, `node:backup-1`, `s3://acme/optimus`
+/// Formats the location of a repository: `host-1`, `host-1:/mnt/backup`, `node:backup-1` or `s3://acme/optimus`.
 fn place(node: Option<&str>, to: Option<&str>) -> String {
     let node = node.unwrap_or_default();
     match to.map(Place::read) {
         None => node.to_owned(),
         Some(Ok(Place::Directory(path))) => format!("{node}:{path}"),
         Some(Ok(elsewhere)) => elsewhere.to_string(),
-        Some(Err(_)) => to.unwrap_or_default().to_owned(), // of a newer server
+        Some(Err(_)) => to.unwrap_or_default().to_owned(), // a destination type from a newer server
     }
 }
 
@@ -395,7 +395,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             backups.count.to_string(),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| age(now.since(point.at))),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| size(point.bytes)),
-            // Nobody tried: that is worth more than a dash.
+            // Print "never" instead of a dash: an untested backup deserves attention.
             backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", age(now.since(proved.of)))),
             backups.next_at.map_or_else(|| "-".into(), |at| format!("in {}", age(at.since(now)))),
             match backups.copies.iter().map(|copies| copies.missing).max() {
@@ -475,7 +475,7 @@ async fn get(session: &Session, key: &WorkloadKey, request: DownloadBackupReques
     let (give, take) = std::sync::mpsc::sync_channel::<Vec<u8>>(PIECES_WAITING);
     let unpack = tokio::task::spawn_blocking(move || root.unpack(&to, Source::new(|| take.recv().ok())));
     let at = format!("{}:download-backup", target::path(key));
-    // Where it cannot be unpacked, its own error says why.
+    // Ignore send errors: if unpacking fails, its own error gives the reason.
     let downloaded = session.client.download(&at, &request, &what, |piece| {
         if !piece.is_empty() {
             let _ = give.send(piece.to_vec());
@@ -483,7 +483,7 @@ async fn get(session: &Session, key: &WorkloadKey, request: DownloadBackupReques
         Ok(())
     });
     downloaded.await?;
-    let _ = give.send(vec![]); // the end
+    let _ = give.send(vec![]); // end of the archive
     drop(give);
     let entries = unpack.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
     session.terminal.note(&format!("copied {}", count(entries, "file", "files and directories")));
@@ -536,14 +536,14 @@ async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
         }
     }
     if !backup.continuous || request.at.is_none() {
-        // The one that was shown, whatever has come since.
+        // Restore the previewed backup, even if a newer one has appeared since.
         (request.backup, request.at) = (Some(backup.id.clone()), None);
     }
     let answer = session.client.post::<BackupAnswer>(&format!("{at}:restore"), &request, &format!("cannot restore {key}")).await?.value;
     follow(session, &key, answer, &args.wait).await
 }
 
-/// Waits for the end of a run. Ctrl-C ends the waiting only.
+/// Waits for a backup run to finish. Ctrl-C stops the wait, not the run.
 async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait: &WaitArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let BackupAnswer { mut run, mut index, backup: _ } = answer;
@@ -575,7 +575,7 @@ async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait
                 change = Box::pin(session.client.get_changed::<BackupRun>(&at, index, "cannot follow it"));
             }
             () = tokio::time::sleep(LOOK_EVERY), if line.is_some() => {
-                // Only to look at: whether it goes on is told above.
+                // Progress is for display only, so errors are ignored. The long poll above tracks the run's state.
                 let Ok(now) = session.client.get::<BackupProgress>(&progress, &[], "cannot tell how far it is").await else { continue };
                 let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), now.value.bytes));
                 if let Some(line) = line.as_ref().filter(|_| now.value != BackupProgress::default()) {
@@ -607,14 +607,14 @@ async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait
     }
 }
 
-/// Calls off what is under way, or the run with this number, and waits until it has ended.
+/// Cancels the current run, or the run with this number, and waits until it has ended.
 async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Result<(), Failure> {
     let terminal = session.terminal;
     let what = format!("cannot call off what is done with the backups of {key}");
     let scope = [("project", key.project.to_string()), ("environment", key.environment.to_string())];
     let page: Page<Operation> = session.client.list("/v1/operations", &scope, &what).await?;
     let runs = format!("{}/backup-runs/", target::path(key));
-    // Newest first. What waits for its part of the day lets newer ones go before it.
+    // Operations are listed newest first. Newer runs can overtake one that is waiting for its time window.
     let mut live = page.items.iter().filter(|work| work.state <= OperationState::Working && work.path.starts_with(&runs));
     let found = match number {
         Some(number) => live.find(|work| work.path == format!("{runs}{number}")),
@@ -642,7 +642,7 @@ async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Re
     }
 }
 
-/// Says first what is lost.
+/// Removes backups, after showing what would be lost.
 async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackupsRequest, yes: bool) -> Result<(), Failure> {
     let (terminal, what) = (session.terminal, format!("cannot remove backups of {key}"));
     let path = format!("{}:remove-backups", target::path(key));
@@ -668,7 +668,7 @@ async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackups
             return Err(Failure::new(Exit::Failed, "nothing was removed").because("what was typed is not its name"));
         }
     }
-    // Those that were counted, whatever has come since.
+    // Remove exactly the previewed backups, even if more have appeared since.
     (request.backups, request.all) = (would.backups, false);
     let answer = session.client.post::<RemoveBackupsAnswer>(&path, &request, &what).await?.value;
     if terminal.json {
@@ -678,7 +678,7 @@ async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackups
     Ok(())
 }
 
-/// `3.4 GiB of 10.0 GiB in 1200 files, 120.0 MiB/s, 55s left`. `done`: so many bytes within `since`.
+/// Formats progress as `3.4 GiB of 10.0 GiB in 1200 files, 120.0 MiB/s, 55s left`. The rate is `done` bytes in `since`.
 fn going(progress: BackupProgress, done: u64, since: Duration) -> String {
     let BackupProgress { files, bytes, total_bytes } = progress;
     let rate = done as f64 / since.as_secs_f64().max(0.001);
@@ -781,7 +781,7 @@ async fn create_key(session: &Session) -> Result<(), Failure> {
     let RecoveryAccess { salt, derived } = recovery::access(&key);
     let request = RecoveryKeyRequest { salt, derived };
     session.client.put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key").await?;
-    // The key itself goes to standard output, and was never sent anywhere.
+    // The key itself is only printed to standard output. It is never sent to the server.
     terminal.line(&key)?;
     terminal.note("Write this recovery key down and keep it away from the cluster; it is not shown again.");
     terminal.note("It opens each repository from the next backup on: RESTIC_PASSWORD=KEY restic -r REPOSITORY snapshots");

@@ -1,4 +1,4 @@
-//! `optimus builds`
+//! `optimus builds`: lists builds, streams their logs and cancels them.
 
 use optimus_common::BuildId;
 use optimus_common::api::v1::{Build, BuildPhase, LogRecord, Page};
@@ -15,10 +15,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A build by its id, or the newest one of a workload
+    /// Build ID, or a workload to select its newest build
     #[arg(value_name = "BUILD|WORKLOAD")]
     build: Option<String>,
-    /// Call the build off; deployments that wait for it are cancelled
+    /// Cancel the build and the deployments that are waiting for it
     #[arg(long, requires = "build")]
     cancel: bool,
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-/// What a build printed, as it is shown: a terminal obeys nothing in it.
+/// Formats a line of build output, with terminal control characters neutralised.
 pub fn line(record: &LogRecord) -> String {
     printable(&record.text)
 }

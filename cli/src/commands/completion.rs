@@ -1,4 +1,4 @@
-//! `optimus completion`
+//! `optimus completion`: generates shell completion scripts.
 
 use std::io::Write;
 
@@ -19,7 +19,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
-    // Into memory first: the generator panics on a closed pipe.
+    // Generate into a buffer first, because the generator panics on a closed pipe.
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "optimus", &mut text);
     std::io::stdout().lock().write_all(&text)?;

@@ -1,4 +1,4 @@
-//! `optimus config`: the files of a project as its copies get them.
+//! `optimus config`: renders a project's config file templates as its replicas would receive them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus config render --env prod         as they are in prod
   optimus config render shop --file app.conf > app.conf";
 
-/// The port shown where no copy has one yet, of the workload or of a service that it names.
+/// Placeholder port, used when no replica of the workload or of a referenced service has a port yet.
 const PORT_UNKNOWN: u16 = 20_000;
 
 #[derive(Debug, clap::Args)]
@@ -30,13 +30,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Show the files that copies get, with secrets masked
+    /// Render the config files of replicas, with secrets masked
     #[command(before_help = EXAMPLES)]
     Render {
         /// Directory with an optimus.toml, or a project file
         #[arg(value_name = "DIR|FILE", default_value = ".")]
         path: PathBuf,
-        /// Only the files of this name
+        /// Render only the files with this name
         #[arg(long, value_name = "NAME")]
         file: Option<String>,
         #[command(flatten)]
@@ -44,7 +44,7 @@ enum What {
     },
 }
 
-/// What a server knows that templates may ask for.
+/// Cluster state that templates can refer to.
 #[derive(Default)]
 struct Known {
     copies: Vec<Allocation>,
@@ -108,12 +108,12 @@ async fn known(
     let what = "cannot ask the server";
     let copies: Page<Allocation> = client.list("/v1/allocations", &query, what).await?;
     let endpoints: Page<EndpointSet> = client.list("/v1/endpoints", &query, what).await?;
-    // Who may deploy need not be allowed to see nodes.
+    // A user who may deploy is not necessarily allowed to list nodes.
     let nodes = client.list::<Node>("/v1/nodes", &[], what).await.map(|page| page.items).unwrap_or_default();
     Ok(Known { copies: copies.items, nodes, endpoints: endpoints.items })
 }
 
-/// What the templates of a workload see: of its first copy, if there is one, else of one as it might be.
+/// Builds the template context for a workload's first replica, or for a placeholder if it has none.
 fn view(key: &WorkloadKey, spec: &WorkloadSpec, known: &Known) -> View {
     let copy = known.copies.iter().filter(|copy| copy.key == *key && copy.desired_run).min_by_key(|copy| copy.index);
     let node = copy.and_then(|copy| known.nodes.iter().find(|node| Some(node.id) == copy.node)).or_else(|| known.nodes.first());
@@ -159,7 +159,7 @@ fn view(key: &WorkloadKey, spec: &WorkloadSpec, known: &Known) -> View {
         });
         let mut shown: Vec<ServiceCopy> = shown.collect();
         if shown.is_empty() {
-            // A look at the files should be possible before the first deploy.
+            // Use a placeholder, so that the files can be previewed before the first deploy.
             shown.push(ServiceCopy { name: format!("{name}-0"), address: format!("{name}-0"), port: PORT_UNKNOWN, ports: BTreeMap::new() });
         }
         view.add_service(name, shown);

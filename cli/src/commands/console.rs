@@ -1,4 +1,4 @@
-//! `optimus console`
+//! `optimus console`: prints a one-time login link for the web console.
 
 use optimus_common::api::v1::LoginCodeAnswer;
 
@@ -26,7 +26,7 @@ pub async fn run(_: &Args, global: &Global, terminal: Terminal) -> Result<(), Fa
     Ok(())
 }
 
-/// A link that logs one browser in. The code stands behind `#`, which a browser sends to nobody.
+/// Creates a link that logs in one browser. The code is in the URL fragment, which browsers do not send in requests.
 pub async fn link(session: &Session) -> Result<(String, LoginCodeAnswer), Failure> {
     let answer = session.client.post::<LoginCodeAnswer>("/v1/login-codes", &(), "cannot make a link to the console").await?.value;
     Ok((format!("{}/#code={}", session.client.url(), answer.code), answer))

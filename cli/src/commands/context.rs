@@ -1,4 +1,4 @@
-//! `optimus context`
+//! `optimus context`: manages the stored cluster contexts.
 
 use optimus_common::Name;
 
@@ -20,25 +20,25 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List the contexts; the one in use is marked
+    /// List contexts and mark the current one
     #[command(before_help = "Examples:\n  optimus context ls")]
     Ls,
-    /// Use a context from now on
+    /// Switch to a context
     #[command(before_help = "Examples:\n  optimus context use staging")]
     Use { name: String },
-    /// Set the project and environment that commands mean where they name none
+    /// Set the default project and environment of a context
     #[command(before_help = "Examples:\n  optimus context set --project shop --env prod\n  optimus context set staging --project \"\"")]
     Set {
-        /// The one in use unless given
+        /// Context to change [default: the current one]
         name: Option<String>,
-        /// Empty: none
+        /// Default project; an empty value clears it
         #[arg(long, short = 'p', value_name = "PROJECT")]
         project: Option<String>,
-        /// Empty: none
+        /// Default environment; an empty value clears it
         #[arg(long = "env", short = 'e', value_name = "ENV")]
         environment: Option<String>,
     },
-    /// Forget a context and the credential in it
+    /// Remove a context and its stored credential
     #[command(before_help = "Examples:\n  optimus context rm old-cluster")]
     Rm { name: String },
 }

@@ -1,4 +1,4 @@
-//! `optimus cp`
+//! `optimus cp`: copies files between this machine and a replica.
 
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
@@ -18,15 +18,15 @@ pub const EXAMPLES: &str = "Examples:
   optimus cp web-0:data backup            a directory of its working directory, as `backup` if there is none yet
   optimus cp fixtures db-0:/tmp           a directory of this machine, into /tmp of the copy";
 
-/// Pieces of an archive under way here.
+/// Maximum number of archive chunks queued locally.
 const PIECES_WAITING: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A file or directory: PATH here, or COPY:PATH
+    /// File or directory to copy: a local PATH, or REPLICA:PATH
     #[arg(value_name = "SOURCE")]
     from: String,
-    /// Where it goes: into a directory that is there, else under this name
+    /// Destination: an existing directory to copy into, or a new name
     #[arg(value_name = "TARGET")]
     to: String,
     #[command(flatten)]
@@ -39,7 +39,8 @@ enum Place {
     Copy { copy: String, path: String },
 }
 
-/// `web-0:/x` is in a copy; a path here that holds a colon begins with `./` or `/`.
+/// Parses a source or target. `web-0:/x` is in a replica; a local path that contains a colon must start with `./` or
+/// `/`.
 fn place(text: &str) -> Place {
     match text.split_once(':') {
         Some((copy, path)) if !copy.is_empty() && !copy.starts_with(['/', '.']) => {
@@ -63,7 +64,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-/// From the root, so that links here are followed as everywhere.
+/// Opens `/` as the root, so that local symlinks resolve as usual, and makes `path` absolute.
 fn local(path: &Path) -> std::io::Result<(Root, PathBuf)> {
     Ok((Root::open(Path::new("/"))?, std::path::absolute(path)?))
 }
@@ -79,7 +80,7 @@ async fn download(session: &Session, copy: &str, path: String, here: &Path, what
         match from_copy.next().await {
             Ok(Out::Piece(channel::OUTPUT, bytes)) if !bytes.is_empty() => {
                 if give.send(bytes.to_vec()).await.is_err() {
-                    break End::Code(0); // it cannot be unpacked; why, is told below
+                    break End::Code(0); // unpacking failed; its error is reported below
                 }
             }
             Ok(Out::Piece(..)) => {}
@@ -90,7 +91,7 @@ async fn download(session: &Session, copy: &str, path: String, here: &Path, what
     if let End::Error(why) = end {
         return Err(failed(why));
     }
-    let _ = give.send(vec![]).await; // the end
+    let _ = give.send(vec![]).await; // end of the archive
     drop(give);
     let unpacked = unpack.await.map_err(|e| failed(e.to_string()))?;
     Ok(Some(unpacked.map_err(|e| failed(e.to_string()))?))
@@ -110,7 +111,7 @@ async fn upload(session: &Session, copy: &str, path: String, here: &Path, what: 
     let send = async {
         while let Some(piece) = take.recv().await {
             if to_copy.send(channel::INPUT, &piece).await.is_err() {
-                break; // why, the other direction says
+                break; // the receiving half reports the cause
             }
         }
         drop(take);
@@ -119,7 +120,7 @@ async fn upload(session: &Session, copy: &str, path: String, here: &Path, what: 
                 let _ = to_copy.send(channel::INPUT, &[]).await;
                 std::future::pending().await
             }
-            // Said only if the copy has nothing to say.
+            // The send failed, so let the receiving half report the replica's error.
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => std::future::pending().await,
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),

@@ -1,4 +1,4 @@
-//! `optimus deploy`
+//! `optimus deploy`: submits a project file and follows the resulting deployments.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus deploy --image nginx:1.27 --name web --port 80
   optimus deploy --resume DEPLOYMENT      follow one that is under way";
 
-/// Most differences of one workload listed by `--dry-run`.
+/// Maximum number of differences per workload that `--dry-run` lists.
 const DIFFERENCES_MAX: usize = 30;
 
 #[derive(Debug, clap::Args)]
@@ -42,16 +42,16 @@ pub struct Args {
     scope: ScopeArgs,
     #[command(flatten)]
     wait: WaitArgs,
-    /// Show what would change and deploy nothing
+    /// Show what would change without deploying
     #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
     dry_run: bool,
-    /// Do exactly what a plan says that `optimus plan --out FILE` wrote, or refuse
+    /// Apply exactly the plan saved by `optimus plan --out FILE`, or fail
     #[arg(long, value_name = "FILE", conflicts_with_all = ["path", "dry_run", "resume", "project", "environment"])]
     plan: Option<PathBuf>,
-    /// Refuse if a workload of the file changed after this revision
+    /// Fail if a workload in the file has changed since this revision
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["plan", "resume"])]
     if_revision: Option<u64>,
-    /// Follow deployments that are under way, by id, and deploy nothing
+    /// Follow deployments that are in progress, by ID, instead of deploying
     #[arg(long, value_name = "DEPLOYMENT", value_delimiter = ',', conflicts_with_all = ["path", "dry_run", "no_wait", "project", "environment"])]
     resume: Vec<DeploymentId>,
 }
@@ -61,7 +61,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         let session = Session::open(global, &args.scope, terminal)?;
         return resume(&session, &args.resume, args.wait.limit()).await;
     }
-    // What is wrong with the file is told before what is wrong with the session.
+    // Report errors in the project file before errors in the session.
     let session = Session::open(global, &args.scope, terminal);
     let cluster = session.as_ref().ok();
     let in_project = || args.scope.project.clone().or_else(|| cluster?.defaults.project.clone());
@@ -86,7 +86,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     deploy(&session, &request, args.wait.limit()).await
 }
 
-/// What a file of `optimus plan --out` holds.
+/// Reads a file written by `optimus plan --out`.
 fn planned(path: &Path) -> Result<DeployRequest, Failure> {
     let failed = |why: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(why);
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
@@ -94,10 +94,10 @@ fn planned(path: &Path) -> Result<DeployRequest, Failure> {
     Ok(DeployRequest { spec: plan.spec, source, if_revision: None, if_plan: Some(plan.digest), unsaid: BTreeMap::new() })
 }
 
-/// Deploys `paths` one after the other and waits for each, as `optimus deploy PATH` would.
+/// Deploys `paths` in order and waits for each, as `optimus deploy PATH` would.
 ///
 /// # Errors
-/// Those of the first that fails; the later ones are not deployed.
+/// Returns the first failure. The remaining paths are not deployed.
 pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Duration>) -> Result<(), Failure> {
     for path in paths {
         let (mut request, sources) = request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
@@ -107,8 +107,8 @@ pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Du
     Ok(())
 }
 
-/// Reads and checks a project file. Says where its sources are too. The cluster is asked only whether it runs containers, and only
-/// where that matters.
+/// Reads and validates a project file, and returns the deploy request with the locations of its sources. The cluster is
+/// queried only for whether it runs containers, and only if that affects the result.
 pub async fn request(
     path: &Path,
     scope: &ScopeArgs,
@@ -131,7 +131,7 @@ async fn request_of(
         Some(session) if source.takes_dockerfile(&parsed) && !session.runs_containers().await? => source.without_containers(),
         _ => None,
     };
-    // If nothing else can be made of it, it stays an image, and the cluster says what it lacks.
+    // If the project cannot be built without containers, keep the image and let the cluster report what it lacks.
     let again = other.as_ref().and_then(|other| Some((other, read(other).ok()?)));
     let (source, mut parsed) = again.unwrap_or((source, parsed));
     change(&mut parsed);
@@ -160,7 +160,8 @@ async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Durati
     follow_up(session, answer.value, limit, answer.request_id.as_deref()).await
 }
 
-/// Follows what a request started to its end, and says where it answers. Without a limit: says only what was started.
+/// Follows the deployments that a request started, then prints their endpoints. Without a `limit`, only prints what was
+/// started.
 pub async fn follow_up(
     session: &Session,
     mut answer: DeployAnswer,
@@ -170,7 +171,7 @@ pub async fn follow_up(
     let Some(limit) = limit else {
         return started(session, &answer);
     };
-    // A workload that is as the file says may still be on its way there.
+    // An unchanged workload may still have an earlier deployment in progress.
     let mut deployments = answer.deployments.clone();
     for key in &answer.unchanged {
         let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot follow the deployment").await?.value;
@@ -195,7 +196,7 @@ pub async fn follow_up(
     Ok(())
 }
 
-/// `--no-wait`: what was started.
+/// Prints the deployments that were started, for `--no-wait`.
 fn started(session: &Session, answer: &DeployAnswer) -> Result<(), Failure> {
     if session.terminal.json {
         session.terminal.json_document(answer)?;
@@ -211,7 +212,7 @@ fn started(session: &Session, answer: &DeployAnswer) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Follows to the end; all failures but the first are printed here.
+/// Waits for the deployments to end. Returns one failure and prints any others.
 async fn finish(
     session: &Session,
     deployments: Vec<Deployment>,
@@ -240,7 +241,7 @@ async fn finish(
             None => {
                 let time = took(deployment.ended_at.unwrap_or_else(now).since(deployment.created_at));
                 let copies = match deployment.wanted {
-                    0 => String::new(), // a job
+                    0 => String::new(), // jobs have no replicas to count
                     _ => format!(": {} ready", count(deployment.ready.into(), "copy", "copies")),
                 };
                 let paint = session.terminal.stderr_paint();
@@ -261,7 +262,7 @@ async fn finish(
     Err((last, ended))
 }
 
-/// Where the workloads answer now.
+/// Prints the current endpoints of the workloads.
 async fn print_endpoints(session: &Session, keys: &[WorkloadKey]) -> Result<(), Failure> {
     for key in keys {
         let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot read the endpoints").await?.value;
@@ -295,10 +296,10 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
     Ok(())
 }
 
-/// What the server would do, and in which fields the file differs from what it holds.
+/// Prints what the server would do, and the fields in which the file differs from the deployed spec.
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
     let what = "cannot rehearse the deploy";
-    // The server runs the very checks of a deploy, on a copy of its state.
+    // The server runs the same checks as for a real deploy, on a copy of its state.
     let answer = session.client.post_query::<DeployAnswer>("/v1/deploy", &[("dry_run", "true".into())], request, what).await?.value;
     let mut plan = Vec::new();
     let ProjectSpec { project, environment, mut workloads } = request.spec.clone();
@@ -315,7 +316,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
         if let Some(held) = &held {
             let mut wanted = wanted.clone();
             let mut spec = (*held.spec).clone();
-            // The number may have been scaled since; a file that names none leaves it.
+            // The workload may have been scaled since. A file without `copies` keeps the current count.
             spec.copies = Some(held.copies_wanted);
             wanted.copies = wanted.copies.or(spec.copies);
             differences("", &json(&spec)?, &json(&wanted)?, &mut changes);
@@ -353,10 +354,10 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
     Ok(())
 }
 
-/// Gives the workloads what their file leaves to the environment, if there is one and it has something to give.
+/// Fills in the fields that the workloads inherit from their environment, if it exists and has defaults.
 async fn fill(session: &Session, request: &DeployRequest, workloads: &mut BTreeMap<Name, WorkloadSpec>) -> Result<(), Failure> {
     if request.unsaid.values().any(|left| left.secrets) {
-        // Which there are, and which of them count, is for the server to say.
+        // Only the server knows which secrets exist and which of them apply.
         let plan = session.client.post::<optimus_common::api::v1::PlanAnswer>("/v1/plan", request, "cannot plan the deploy").await?.value;
         *workloads = plan.spec.workloads;
         return Ok(());
@@ -373,7 +374,7 @@ async fn fill(session: &Session, request: &DeployRequest, workloads: &mut BTreeM
     Ok(())
 }
 
-/// Leaves that differ, as dotted fields.
+/// Collects the leaf values that differ, with their dotted field paths.
 fn differences(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, Value, Value)>) {
     match (from, to) {
         (Value::Object(from), Value::Object(to)) => {
@@ -389,7 +390,7 @@ fn differences(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, V
     }
 }
 
-/// A value on a line.
+/// Formats a value on one line.
 fn brief(value: &Value) -> String {
     match value {
         Value::Null => "unset".to_owned(),

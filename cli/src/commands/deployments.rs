@@ -1,4 +1,4 @@
-//! `optimus deployments`
+//! `optimus deployments`: lists deployments or shows one in detail.
 
 use optimus_common::DeploymentId;
 use optimus_common::api::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
@@ -15,7 +15,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus deployments list web        of one
   optimus deployments show 0198c1f2-7e1e-7bb4-8b1a-3c0d7f0e4a11";
 
-/// Rows shown unless `--all`.
+/// Number of rows shown without `--all`.
 const SHOWN: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -31,13 +31,13 @@ enum What {
     List {
         /// `web`, `env/web` or `project/env/web`
         workload: Option<String>,
-        /// All that are kept, not only the newest 20
+        /// List all retained deployments, not only the newest 20
         #[arg(long, short)]
         all: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Show one: its phase, steps, deadline and reason
+    /// Show the phase, steps, deadline and reason of a deployment
     #[command(before_help = "Examples:\n  optimus deployments show 0198c1f2-7e1e-7bb4-8b1a-3c0d7f0e4a11")]
     Show { id: DeploymentId },
 }

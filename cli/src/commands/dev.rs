@@ -1,4 +1,4 @@
-//! `optimus dev`
+//! `optimus dev`: flags and configuration of the single-machine development cluster.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -16,10 +16,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directories or project files to deploy after the start
+    /// Directories or project files to deploy after startup
     #[arg(value_name = "DIR")]
     dirs: Vec<PathBuf>,
-    /// Where the cluster's state is kept [default: $XDG_DATA_HOME/optimus/dev]
+    /// Data directory of the cluster [default: $XDG_DATA_HOME/optimus/dev]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address of the API (HTTPS)
@@ -28,28 +28,28 @@ pub struct Args {
     /// Address the agent connects to (QUIC, UDP)
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7601")]
     agent_listen: SocketAddr,
-    /// Ports given to workloads that ask for any
+    /// Range of ports assigned dynamically to workloads
     #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = port_range)]
     ports: RangeInclusive<u16>,
-    /// Leave workloads running at the end, and their data in place
+    /// Keep workloads running and their data in place on exit
     #[arg(long)]
     keep: bool,
 }
 
-/// How to run a one-machine cluster.
+/// Resolved configuration of a single-machine cluster.
 #[derive(Debug, Clone)]
 pub struct DevConfig {
-    /// What to deploy after the start, with [`crate::commands::deploy::deploy_paths`]; may be empty.
+    /// Paths to deploy after startup with [`crate::commands::deploy::deploy_paths`]. May be empty.
     pub dirs: Vec<PathBuf>,
     /// Created if missing.
     pub data_dir: PathBuf,
     pub api_listen: SocketAddr,
-    /// UDP.
+    /// UDP address for agent connections.
     pub agent_listen: SocketAddr,
     pub ports: RangeInclusive<u16>,
-    /// Leave workloads running at the end.
+    /// Keep workloads running on exit.
     pub keep: bool,
-    /// For progress and results.
+    /// Output for progress and results.
     pub terminal: Terminal,
 }
 

@@ -1,7 +1,8 @@
-//! Logging in by way of a browser, which may be on another machine.
+//! Device login through a browser, which may be on another machine.
 //!
-//! This command makes up a secret and shows its hash behind a link. Whoever opens the link and is logged in there, by password or
-//! by an identity provider, lets it in as themselves; then it comes with the secret for a session of its own.
+//! The CLI generates a secret and prints a link that contains its hash. A user who is logged in to the console, by
+//! password or through an identity provider, opens the link and approves the login under their own identity. The CLI
+//! then exchanges the secret for a session of its own.
 
 use std::time::{Duration, Instant};
 
@@ -16,18 +17,19 @@ use crate::client;
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
 
-/// How often the server is asked whether somebody has let us in.
+/// Interval between polls for the approval.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Longest wait for that.
+/// Maximum time to wait for the approval.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
-/// Bytes of the hash that is shown.
+/// Number of hash bytes in the link.
 const CODE_BYTES: usize = 16;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What the page shows as well, so that people see that it is theirs: `3F2A-91BC`.
+/// Returns a short code such as `3F2A-91BC`. The page shows the same code, so the user can confirm that the request is
+/// theirs.
 fn spoken(code: &str) -> String {
     let (first, second) = (&code[..4], &code[4..8]);
     format!("{first}-{second}").to_uppercase()

@@ -1,4 +1,4 @@
-//! `optimus env`
+//! `optimus env`: lists, configures, compares and removes environments.
 
 use optimus_common::api::environments::{Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide, WorkloadDiff};
 use optimus_common::api::v1::{Page, ReleaseOrigin, RemoveAnswer, SpecChange};
@@ -26,35 +26,35 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List environments and what runs there
+    /// List environments and their workloads
     #[command(before_help = "Examples:\n  optimus env ls\n  optimus env ls shop")]
     Ls {
-        /// Only this project
+        /// List only the environments of this project
         project: Option<Name>,
     },
-    /// Show one environment: its rules and what runs there
+    /// Show the rules and workloads of an environment
     #[command(before_help = "Examples:\n  optimus env show prod\n  optimus env show shop/prod")]
     Show {
         /// `env` or `project/env`
         environment: String,
     },
-    /// Make an environment before anything is deployed to it, with its rules
+    /// Create an environment with its rules, before anything is deployed to it
     #[command(before_help = "Examples:\n  optimus env create prod --protected --description \"what customers see\"")]
     Create(Set),
-    /// Change rules of an environment; what is not named stays
+    /// Change the rules of an environment; rules that are not specified stay unchanged
     #[command(
         before_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --why holidays\n  optimus env set prod --thaw\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-copies 3"
     )]
     Set(Set),
-    /// Show how two environments of a project differ
+    /// Compare two environments of a project
     #[command(before_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod")]
     Diff {
         /// `env` or `project/env`
         from: String,
-        /// Another one of the project
+        /// Another environment of the same project
         to: Name,
     },
-    /// Forget an environment that holds no workload and no secret
+    /// Remove an environment that has no workloads or secrets
     #[command(before_help = "Examples:\n  optimus env rm review-17")]
     Rm {
         /// `env` or `project/env`
@@ -66,54 +66,54 @@ enum What {
 struct Set {
     /// `env` or `project/env`
     environment: String,
-    /// What it is for
+    /// Description of the environment
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Deployments wait until somebody approves them
+    /// Require approval for deployments
     #[arg(long, overrides_with = "open")]
     protected: bool,
-    /// They no longer do
+    /// Stop requiring approval for deployments
     #[arg(long)]
     open: bool,
-    /// How long they wait for that, such as 4h; then they are called off [default: 1d]
+    /// Time to wait for an approval before the deployment is cancelled, such as 4h [default: 1d]
     #[arg(long, value_name = "TIME")]
     approve_within: Option<Span>,
-    /// No deployment begins in these times: CRON for DURATION in ZONE; may be given more than once, and replaces those before
+    /// Recurring deployment freeze, as `CRON for DURATION in ZONE` (repeatable); replaces the existing windows
     #[arg(long, value_name = "WINDOW")]
     freeze: Vec<FreezeWindow>,
-    /// No deployment begins before then, such as 2027-01-04T08:00:00Z
+    /// Freeze deployments until this time, such as 2027-01-04T08:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     freeze_until: Option<Timestamp>,
-    /// Why it is frozen, for those who wait
+    /// Reason for the freeze, shown with waiting deployments
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Take away all freezes
+    /// Remove all freezes
     #[arg(long, conflicts_with_all = ["freeze", "freeze_until", "why"])]
     thaw: bool,
-    /// Cores of a copy whose file says nothing
+    /// Default CPU cores per replica, if the project file sets none
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
-    /// Memory of a copy whose file says nothing, such as 128M or 64M..128M
+    /// Default memory per replica, if the project file sets none, such as 128M or 64M..128M
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory: Option<(Option<Bytes>, Bytes)>,
-    /// Most cores of one copy
+    /// Maximum CPU cores per replica
     #[arg(long, value_name = "CORES")]
     max_cpu: Option<Millicores>,
-    /// Highest memory limit of one copy
+    /// Maximum memory limit per replica
     #[arg(long, value_name = "SIZE")]
     max_memory: Option<Bytes>,
-    /// Most copies of one workload
+    /// Maximum number of replicas per workload
     #[arg(long, value_name = "N")]
     max_copies: Option<u32>,
 }
 
-/// RFC 3339.
+/// Parses an RFC 3339 timestamp.
 fn time(text: &str) -> Result<Timestamp, String> {
     serde_json::from_value(text.into()).map_err(|_| "write a time such as 2027-01-04T08:00:00Z".to_owned())
 }
 
 impl Set {
-    /// The rules, with what is named here in its place.
+    /// Returns `rules` with the specified flags applied.
     fn on(&self, mut rules: EnvironmentRules) -> EnvironmentRules {
         let Set { environment: _, description, protected, open, approve_within, freeze, freeze_until, why, thaw, .. } = self;
         if let Some(description) = description {
@@ -187,7 +187,7 @@ async fn put(session: &Session, environment: &str, request: &EnvironmentRequest)
     show(session, &environment)
 }
 
-/// `prod`, of the project here, or `shop/prod`.
+/// Returns the API path of an environment given as `shop/prod`, or as `prod` in the default project.
 fn path(session: &Session, text: &str) -> Result<String, Failure> {
     let (project, environment) = match text.split_once('/') {
         Some((project, environment)) => (Name::new(project).ok(), environment),
@@ -231,7 +231,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// What a deployment meets now.
+/// Describes what currently gates deployments: a freeze, required approval, both or neither.
 fn guard(environment: &Environment) -> String {
     let parts = [environment.frozen.as_ref().map(|_| "frozen"), environment.rules.protected.then_some("protected")];
     let parts: Vec<&str> = parts.into_iter().flatten().collect();
@@ -338,7 +338,7 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fields that differ, one a line.
+/// Prints the changed fields, one per line.
 pub fn print_changes(terminal: &Terminal, changes: &[SpecChange]) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
     let brief = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), printable);

@@ -1,4 +1,4 @@
-//! `optimus events`
+//! `optimus events`: prints or follows cluster events.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ pub const EXAMPLES: &str = "Examples:
   optimus events -f                 and go on until Ctrl-C
   optimus events --since 120 --json";
 
-/// A broken stream is taken up again after a pause, for at most this long.
+/// Delay before an interrupted stream is reopened, and how long to keep trying.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 const REOPEN_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Go on with new events until Ctrl-C
+    /// Follow new events until Ctrl-C
     #[arg(long, short)]
     follow: bool,
-    /// Only events after this state index
+    /// Show only events after this state index
     #[arg(long, value_name = "INDEX")]
     since: Option<u64>,
 }
@@ -57,11 +57,11 @@ async fn follow(session: &Session, args: &Args) -> Result<(), Failure> {
     }
 }
 
-/// Prints what comes after `last`, and moves it on.
+/// Prints the events after the cursor `last` and advances it.
 async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -> Result<(), Failure> {
     let mut query = Vec::new();
     query.extend(args.follow.then(|| ("follow", "true".to_owned())));
-    // Several events may share an index: ask from before it, and skip those seen.
+    // Several events can share an index, so resume from the previous index and skip those already printed.
     query.extend(last.map(|(index, _)| index.saturating_sub(1)).or(args.since).map(|since| ("since", since.to_string())));
     let mut lines = session.client.stream("/v1/events", &query, "cannot read the events").await?;
     while let Some(event) = lines.next::<Event>().await? {

@@ -1,4 +1,4 @@
-//! `optimus exec` and `optimus action`
+//! `optimus exec` and `optimus action`: run a command in a replica and attach to it.
 
 use std::io::{self, IsTerminal, Read, Write};
 
@@ -24,14 +24,14 @@ pub const ACTION_EXAMPLES: &str = "Examples:
   optimus action web migrate     what `actions = { migrate = \"...\" }` says, in the first copy that is ready
   optimus action web-1 clear-cache";
 
-/// Pieces of our own input that wait to be sent.
+/// Maximum number of stdin chunks queued for sending.
 const PIECES_WAITING: usize = 4;
-/// A shell's status of a command that was killed by a signal.
+/// Shells report death by a signal as this value plus the signal number.
 const KILLED: i32 = 128;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A copy such as `web-0`, or a workload for the first of its copies that is ready
+    /// Replica such as `web-0`, or a workload to use its first ready replica
     #[arg(value_name = "COPY")]
     copy: String,
     /// The command and its arguments
@@ -45,7 +45,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 pub struct ActionArgs {
-    /// A copy such as `web-0`, or a workload for the first of its copies that is ready
+    /// Replica such as `web-0`, or a workload to use its first ready replica
     #[arg(value_name = "COPY")]
     copy: String,
     /// Name of the action
@@ -58,13 +58,13 @@ pub struct ActionArgs {
 
 #[derive(Debug, clap::Args)]
 struct TerminalArgs {
-    /// Give it no terminal [default: one if you have one on both ends]
+    /// Do not allocate a TTY [default: allocate one if stdin and stdout are terminals]
     #[arg(long, short = 'T')]
     no_tty: bool,
-    /// Pass on what is typed here although its output goes elsewhere
+    /// Forward terminal input even when the output is redirected
     #[arg(long, short = 'i')]
     interactive: bool,
-    /// Taken for the sake of habit: a terminal is given if there is one
+    /// Accepted for compatibility; a TTY is allocated automatically
     #[arg(short = 't', hide = true)]
     tty: bool,
 }
@@ -84,7 +84,7 @@ pub async fn action(args: &ActionArgs, global: &Global, terminal: Terminal) -> R
     inside(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &what).await
 }
 
-/// Our terminal as programs inside want it: each key as it is pressed. Put back when dropped.
+/// Guard that puts the local terminal in raw mode, so that every key press is forwarded, and restores it on drop.
 struct Raw(Termios);
 
 impl Raw {
@@ -99,7 +99,7 @@ impl Raw {
 
 impl Drop for Raw {
     fn drop(&mut self) {
-        let _ = rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0); // the terminal is gone
+        let _ = rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0); // fails only if the terminal is gone
     }
 }
 
@@ -122,7 +122,7 @@ async fn inside(
     }
     let (to_copy, from_copy) = session.client.socket(path, &query, what).await?;
     let raw = size.map(|_| Raw::set()).transpose().map_err(anyhow::Error::from)?;
-    // With the output in a pipe, what is typed is meant for the program at its end (`| less`).
+    // When the output is piped, terminal input is meant for the program at the end of the pipe (`| less`).
     let typed_elsewhere = io::stdin().is_terminal() && raw.is_none() && !with.interactive;
     let input = if typed_elsewhere { mpsc::channel(1).1 } else { read_input() };
     let ended = talk(to_copy, from_copy, input, raw.is_some()).await;
@@ -155,7 +155,7 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
         loop {
             let sent = tokio::select! {
                 piece = input.recv(), if open => {
-                    // A terminal has no end of its own; its closing ends all.
+                    // A terminal has no end-of-file of its own; closing it ends the whole session.
                     let piece = piece.unwrap_or_default();
                     open = !piece.is_empty();
                     to_copy.send(channel::INPUT, &piece).await
@@ -164,7 +164,7 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
                     Some(size) => to_copy.send(channel::RESIZE, &size).await,
                     None => Ok(()),
                 },
-                // The first is for the command; who asks again wants to be gone.
+                // Forward the first signal to the command. A second one means that the user wants to exit.
                 _ = interrupt.recv() => {
                     if std::mem::replace(&mut asked, true) {
                         return Ended::Interrupted;
@@ -179,7 +179,7 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
                 }
             };
             if sent.is_err() {
-                std::future::pending::<()>().await; // why, the other direction says
+                std::future::pending::<()>().await; // the receiving half reports the cause
             }
         }
     };
@@ -196,7 +196,7 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
                 _ => Ok(()),
             };
             if written.is_err() {
-                return Err(Ended::Interrupted); // nobody reads it any more
+                return Err(Ended::Interrupted); // the local output is closed
             }
         }
     };
@@ -206,7 +206,8 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
     }
 }
 
-/// Our stdin in pieces, an empty one at its end. On a thread that ends with us: a read cannot be called off.
+/// Reads stdin in chunks and sends an empty chunk at EOF. Uses a detached thread, because a blocking read cannot be
+/// cancelled.
 fn read_input() -> mpsc::Receiver<Vec<u8>> {
     let (give, take) = mpsc::channel(PIECES_WAITING);
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! `optimus explain`
+//! `optimus explain`: diagnoses a replica or workload, or documents a project file field or error code.
 
 use optimus_common::api::v1::{CheckResult, CheckResults, Explanation};
 use optimus_common::reason::{CODES, Code};
@@ -20,10 +20,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A copy, a workload, a field of optimus.toml, or an error code
+    /// Replica, workload, optimus.toml field or error code
     #[arg(value_name = "COPY|WORKLOAD|FIELD|CODE")]
     what: String,
-    /// Show the last answers of its health checks
+    /// Show the latest health check results
     #[arg(long)]
     checks: bool,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     if what.to_ascii_uppercase().starts_with("OPT-") {
         return explain_code(what, &terminal);
     }
-    // Fields are known without a server; a workload of the same name is reached by its full address.
+    // Fields take precedence and need no server. A workload with the same name is reached by its qualified name.
     if let Some(text) = spec::explain_field(what) {
         if terminal.json {
             terminal.json_document(&serde_json::json!({ "field": what, "about": text }))?;
@@ -49,7 +49,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
     let asked = explain_copy_or_workload(args, what, global, terminal).await;
     asked.map_err(|failure| {
-        // The word may have been meant as a field.
+        // The argument may be a misspelled field name.
         let fields = spec::field_names();
         let near = nearest(what, fields.iter().map(AsRef::as_ref)).filter(|_| !what.contains('/'));
         match (near, failure.exit) {
@@ -64,7 +64,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     })
 }
 
-/// The last answers of a copy's health checks, newest last.
+/// Prints the latest health check results of a replica, oldest first.
 async fn explain_checks(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.copy(&args.what).await?;

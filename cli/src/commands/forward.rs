@@ -1,4 +1,4 @@
-//! `optimus port-forward`
+//! `optimus port-forward`: forwards local TCP ports to a replica.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,18 +21,19 @@ pub const EXAMPLES: &str = "Examples:
   optimus port-forward web-0 8080:http  localhost:8080 is its port `http`
   optimus port-forward web-0            any free port here, its first port there";
 
-/// Connections at a time; further ones wait to be accepted.
+/// Maximum concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 32;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A copy such as `web-0`, or a workload for the first of its copies that is ready
+    /// Replica such as `web-0`, or a workload to use its first ready replica
     #[arg(value_name = "COPY")]
     copy: String,
-    /// Port here and there; there a number or the name of one of its ports [default: any, its first]
+    /// Local and remote port; the remote port is a number or a port name [default: any free port, to the replica's
+    /// first]
     #[arg(value_name = "[LOCAL:]PORT", value_parser = pair)]
     ports: Vec<Pair>,
-    /// Address to listen on here
+    /// Local address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     address: IpAddr,
     #[command(flatten)]
@@ -41,9 +42,9 @@ pub struct Args {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Pair {
-    /// 0: any free one.
+    /// Local port; 0 picks any free port.
     local: u16,
-    /// Unset: the first of the copy.
+    /// Remote port number or name; `None` selects the replica's first port.
     port: Option<String>,
 }
 
@@ -82,7 +83,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 
 async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<(&'static str, String)>, terminal: Terminal) {
     let (places, ask) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new((client, path, query)));
-    let mut connections = JoinSet::new(); // they end with us
+    let mut connections = JoinSet::new(); // aborted when this task ends
     while let Ok(place) = places.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else { return };
@@ -106,7 +107,7 @@ async fn connect(stream: TcpStream, client: &Client, path: &str, query: &[(&str,
         loop {
             let n = from_here.read(&mut buffer).await.unwrap_or(0);
             if to_copy.send(channel::INPUT, &buffer[..n]).await.is_err() || n == 0 {
-                std::future::pending::<()>().await; // the answer is still to come
+                std::future::pending::<()>().await; // keep waiting for the response
             }
         }
     };
@@ -121,7 +122,7 @@ async fn connect(stream: TcpStream, client: &Client, path: &str, query: &[(&str,
                 Err(why) => return Err(Failure::new(Exit::Unreachable, WHAT).because(why)),
             };
             if passed.is_err() {
-                return Ok(()); // who connected here has left
+                return Ok(()); // the local client has disconnected
             }
         }
     };

@@ -1,4 +1,4 @@
-//! `optimus help`
+//! `optimus help`: prints help for a command or a general topic.
 
 use clap::CommandFactory;
 
@@ -13,12 +13,12 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A verb, or one of the topics exit-codes, environment, credentials
+    /// Command, or one of the topics exit-codes, environment, credentials
     #[arg(value_name = "VERB|TOPIC")]
     path: Vec<String>,
 }
 
-/// What is to be read that belongs to no verb.
+/// Help topics that belong to no command.
 const TOPICS: [(&str, &str); 3] = [("exit-codes", EXIT_CODES), ("environment", ENVIRONMENT), ("credentials", CREDENTIALS)];
 
 const EXIT_CODES: &str = "\

@@ -1,4 +1,4 @@
-//! `optimus import`
+//! `optimus import`: converts a compose file, Procfile or Nomad job to a project file.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -14,12 +14,12 @@ pub const EXAMPLES: &str = "Examples:
   optimus import docker-compose.yml    write optimus.toml beside it, and say what is not carried over
   optimus import web.nomad --print     print it instead";
 
-/// Largest file that is read.
+/// Maximum size of the input file.
 const FILE_MAX: u64 = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A compose file, a Procfile or a Nomad job, or a directory with one
+    /// Compose file, Procfile or Nomad job, or a directory that contains one
     #[arg(value_name = "FILE|DIR", default_value = ".")]
     path: PathBuf,
     /// Print the project file instead of writing it
@@ -27,7 +27,7 @@ pub struct Args {
     print: bool,
 }
 
-/// The file to read: itself, or the first that a directory has.
+/// Returns `path` itself, or the first importable file if it is a directory.
 fn chosen(path: &Path) -> Result<PathBuf, Failure> {
     if !path.is_dir() {
         return Ok(path.to_owned());
@@ -57,7 +57,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let imported = read(&text, &base_dir).map_err(failed)?;
     let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let text = imported.file(&name);
-    // What we write must be valid; if it is not, its own errors say what the other file asked for.
+    // Validate the generated file. Any errors point to what the original file asked for.
     let target = dir.join(FILE_NAME);
     let target_shown = target.strip_prefix("./").unwrap_or(&target).display().to_string();
     let source = Source::of(target_shown.clone(), text.clone(), base_dir);

@@ -1,4 +1,4 @@
-//! `optimus init`
+//! `optimus init`: detects the type of a project and writes its `optimus.toml`.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -22,16 +22,16 @@ pub struct Args {
     /// Directory of the project
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// Print what was found and why, and write nothing
+    /// Show what was detected and why, without writing a file
     #[arg(long)]
     explain: bool,
-    /// What the source is, where it could be several things
+    /// Language of the project, if detection is ambiguous
     #[arg(long, value_name = "LANGUAGE", value_parser = clap::builder::PossibleValuesParser::new(detect::LANGUAGES))]
     language: Option<String>,
-    /// Leave a Dockerfile aside, because no node runs containers
+    /// Ignore any Dockerfile, for clusters where no node runs containers
     #[arg(long)]
     no_containers: bool,
-    /// Write a file with every field to start from, whatever is in the directory
+    /// Skip detection and write a template with every field
     #[arg(long, conflicts_with_all = ["explain", "language", "no_containers"])]
     template: bool,
 }
@@ -62,7 +62,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         }
         None => spec::template(),
     };
-    // Never overwrites: creating is the check.
+    // `create_new` checks and creates in one step, so an existing file is never overwritten.
     let mut open = fs::OpenOptions::new().write(true).create_new(true).open(&file).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {shown}"))
             .because("it is there already, and is not overwritten")
@@ -82,7 +82,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the directory holds. Unset: nothing that could be a project.
+/// Detects the project in the directory. Returns `None` if nothing there looks like a project.
 fn look(args: &Args) -> Result<Option<Detected>, Failure> {
     let options = Options { language: args.language.clone(), containers: !args.no_containers };
     match detect::detect(&Directory(args.dir.clone()), &options) {

@@ -1,4 +1,4 @@
-//! `optimus jobs`
+//! `optimus jobs`: lists jobs with their schedules and last runs.
 
 use optimus_common::api::v1::{Job, Page};
 

@@ -1,4 +1,4 @@
-//! `optimus login`, `logout` and `whoami`
+//! `optimus login`, `logout` and `whoami`: start, end and inspect a user session.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -26,29 +26,29 @@ pub const LOGIN: &str = "Examples:
 pub const LOGOUT: &str = "Examples:\n  optimus logout          ends the session and forgets its context";
 pub const WHOAMI: &str = "Examples:\n  optimus whoami          who you are, and what you may do where";
 
-/// Longest password read from standard input.
+/// Maximum length of a password read from standard input.
 const PASSWORD_MAX: u64 = 2048;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `https://host:port` of a server; that of the present context unless given
+    /// Server URL, as `https://host:port` [default: that of the current context]
     url: Option<String>,
-    /// Your name there, to log in with a password; without it a browser lets you in
+    /// User name for a password login; omit it to log in with a browser
     #[arg(long, short = 'u', value_name = "NAME", env = "OPTIMUS_USER")]
     user: Option<String>,
-    /// Log in as a program, by the word of this identity provider: in a pipeline, with nothing stored there
+    /// Log in with a token from this identity provider, such as in a CI pipeline with no stored secret
     #[arg(long, value_name = "PROVIDER", conflicts_with = "user")]
     with: Option<Name>,
-    /// Whom the provider's token is for, as the cluster knows it
+    /// Audience of the provider's token, as configured in the cluster
     #[arg(long, value_name = "TEXT", default_value = "optimus", requires = "with")]
     audience: String,
-    /// SHA-256 of the cluster's CA certificate, as `optimus access users add` prints it
+    /// SHA-256 fingerprint of the cluster's CA certificate, as printed by `optimus access users add`
     #[arg(long, value_name = "SHA256", conflicts_with = "ca_file")]
     ca: Option<String>,
     /// File with the cluster's CA certificate
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Name of the context to write; the host's name unless given
+    /// Name of the context to write [default: the server's host name]
     #[arg(long = "as", value_name = "CONTEXT")]
     name: Option<String>,
 }
@@ -60,7 +60,7 @@ fn store() -> Result<Store, Failure> {
     Store::open().map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot find the contexts"))
 }
 
-/// A password from the terminal, or the first line of standard input.
+/// Reads a password from the terminal, or from the first line of standard input.
 pub fn password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let typed = if terminal.stdin_tty {
         Zeroizing::new(hidden::ask(prompt, terminal)?)
@@ -134,7 +134,8 @@ pub async fn login(args: &Args, global: &Global, terminal: Terminal) -> Result<(
     Ok(())
 }
 
-/// The host's name, or with the user's if that is taken by a credential of another kind: the admin token is not lost by a log-in.
+/// Chooses a context name: the host name, prefixed with the user if that context holds another credential. A login
+/// therefore never overwrites the admin token.
 fn free_name(store: &Store, context: &Context, host: &str) -> String {
     let tidy = |text: &str| -> String {
         let plain = text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect::<String>();
@@ -164,7 +165,7 @@ pub async fn logout(global: &Global, terminal: Terminal) -> Result<(), Failure> 
         .map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot forget the session"))?;
     match ended {
         Ok(()) => terminal.note(&format!("{} has logged out", login.user)),
-        // It is over already, or the server is away: the session ends by itself.
+        // The server rejected the credential, so the session has already ended.
         Err(failure) if failure.exit == Exit::Denied => {
             terminal.note(&format!("{} has logged out; the session was over already", login.user))
         }

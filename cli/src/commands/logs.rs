@@ -1,4 +1,4 @@
-//! `optimus logs`
+//! `optimus logs`: prints or follows the logs of workloads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,36 +23,36 @@ pub const EXAMPLES: &str = "Examples:
   optimus logs web --tail all
   optimus logs web -g 'time(d )?out'   the last lines in which that is found";
 
-/// Lines of each copy when neither --tail nor --since is given.
+/// Lines per replica when neither `--tail` nor `--since` is given.
 const TAIL_DEFAULT: u32 = 100;
-/// Most workloads read at once.
+/// Maximum number of workloads read at once.
 const WORKLOADS_MAX: usize = 32;
-/// Lines under way between the readers and the output.
+/// Maximum number of lines queued between the readers and the printer.
 const QUEUE_MAX: usize = 1024;
-/// A broken stream is taken up again after a pause, for at most this long.
+/// Delay before an interrupted stream is reopened, and how long to keep trying.
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 const REOPEN_FOR: Duration = Duration::from_secs(60);
-/// Stream name of the server's own remarks: whose output is missing, and why.
+/// Stream name of notices from the server, such as why a replica's logs are missing.
 const REMARK: &str = "optimus";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `web`, `env/web`, `project/env/web`, or a copy such as `web-0`; none: all workloads in scope
+    /// `web`, `env/web`, `project/env/web`, or a replica such as `web-0` [default: all workloads in scope]
     #[arg(value_name = "WORKLOAD|COPY")]
     target: Option<String>,
-    /// Go on with new lines until Ctrl-C
+    /// Follow new lines until Ctrl-C
     #[arg(long, short)]
     follow: bool,
-    /// Last lines of each copy, or `all` [default: 100, or all with --since]
+    /// Number of lines to show per replica, or `all` [default: 100, or all with --since]
     #[arg(long, short = 'n', value_name = "N", value_parser = tail)]
     tail: Option<Tail>,
-    /// Only lines of the last 5m, 2h, ..., or from a time on (RFC 3339)
+    /// Show only lines newer than a duration (5m, 2h) or an RFC 3339 time
     #[arg(long, value_name = "TIME", value_parser = since)]
     since: Option<String>,
-    /// Only lines in which this regular expression is found
+    /// Show only lines that match this regular expression
     #[arg(long, short, value_name = "PATTERN")]
     grep: Option<String>,
-    /// Show the time of each line
+    /// Show timestamps
     #[arg(long, short)]
     timestamps: bool,
     #[command(flatten)]
@@ -78,7 +78,7 @@ fn since(text: &str) -> Result<String, String> {
     if known { Ok(text.to_owned()) } else { Err("write how long ago, such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
 }
 
-/// What is asked of one workload.
+/// Log query for one workload.
 #[derive(Clone)]
 struct Ask {
     key: WorkloadKey,
@@ -130,7 +130,7 @@ async fn targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Opt
         let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
         return Ok(vec![(found.key, found.copy.map(|copy| copy.to_string()))]);
     }
-    // In a project's folder its own workloads are meant, if it has any.
+    // In a project directory, default to that project's workloads if it has any.
     let here = session.scope.and(&session.defaults);
     let mut found = first_of(session, here.as_ref().unwrap_or(&session.scope)).await?;
     if found.items.is_empty() && here.is_some_and(|here| here != session.scope) {
@@ -145,20 +145,20 @@ async fn targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Opt
     }
 }
 
-/// As many workloads as are read at once, and one more.
+/// Lists up to [`WORKLOADS_MAX`] + 1 workloads, enough to detect that there are too many.
 async fn first_of(session: &Session, scope: &Scope) -> Result<Page<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("page_size", (WORKLOADS_MAX + 1).to_string()));
     Ok(session.client.get("/v1/workloads", &query, "cannot list the workloads").await?.value)
 }
 
-/// All that is there, merged by time over the workloads.
+/// Prints the existing logs of all workloads, merged by time.
 async fn merge(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result<(), Failure> {
     let alone = asks.len() == 1;
     let mut heads: Vec<(LogRecord, WorkloadKey, Lines)> = Vec::new();
     for ask in asks {
         let mut lines = match ask.open(client).await {
-            // One of several without copies yet is no error.
+            // When reading several workloads, skip those that have no replicas yet.
             Err(failure) if !alone && failure.exit == Exit::NotFound => continue,
             opened => opened?,
         };
@@ -179,7 +179,7 @@ async fn merge(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result
     Ok(())
 }
 
-/// New lines as they come; streams that break are taken up again where they ended.
+/// Prints new lines as they arrive. Interrupted streams resume where they stopped.
 async fn follow(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result<(), Failure> {
     let (sender, mut records) = mpsc::channel(QUEUE_MAX);
     let mut readers = JoinSet::new();
@@ -217,7 +217,7 @@ async fn read_on(client: Client, mut ask: Ask, records: mpsc::Sender<Received>) 
         };
         let since = *broken_since.get_or_insert_with(Instant::now);
         if failure.exit != Exit::Unreachable || since.elapsed() > REOPEN_FOR {
-            // Nobody listens only when the output is closed.
+            // The receiver is gone only if the output was closed.
             let _ = records.send(Err(failure)).await;
             return;
         }
@@ -250,7 +250,7 @@ async fn read_once(client: &Client, ask: &Ask, newest: &mut Newest, records: &mp
                     return Ended::Done;
                 }
             }
-            // The workload is gone, or the server ends: told apart by asking again.
+            // Either the workload was removed or the server is shutting down. Reconnecting shows which.
             Ok(None) => return Ended::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log of {} ended", ask.key))),
             Err(failure) if any => return Ended::BrokenAfterLines(failure),
             Err(failure) => return Ended::Broken(failure),
@@ -258,24 +258,24 @@ async fn read_once(client: &Client, ask: &Ask, newest: &mut Newest, records: &mp
     }
 }
 
-/// Lines of the newest instant seen: a stream taken up from there repeats them.
+/// Deduplicates the lines with the newest timestamp, which a resumed stream sends again.
 #[derive(Default)]
 struct Newest {
     at: Option<Timestamp>,
-    /// Of that instant, by copy and text, and how often each came. Bounded by what fits into a millisecond.
+    /// Count of each (replica, text) pair seen at that timestamp. Bounded by the output of one millisecond.
     seen: BTreeMap<(String, String), u32>,
-    /// Those that are still to be repeated.
+    /// Lines that the resumed stream has yet to repeat.
     again: BTreeMap<(String, String), u32>,
 }
 
 impl Newest {
-    /// A stream begins, from that instant on if there is one.
+    /// Prepares for a new stream, which starts at the newest timestamp if there is one.
     fn go_on(&mut self) {
         self.again = self.seen.clone();
     }
 
     fn is_new(&mut self, record: &LogRecord) -> bool {
-        // Our own remarks have the time of the server, and are not repeated.
+        // Notices carry the server's time and are never repeated.
         if record.stream == REMARK || self.at.is_some_and(|at| record.at < at) {
             return true;
         }
@@ -292,13 +292,13 @@ impl Newest {
     }
 }
 
-/// Writes records with the prefix of their copy.
+/// Prints log records, prefixed with their replica.
 struct Printer {
     terminal: Terminal,
-    /// Copies of several workloads: the prefix names the workload in full.
+    /// Set when printing several workloads; the prefix then includes the environment.
     several: bool,
     timestamps: bool,
-    /// Order in which copies were first seen; it picks their colour.
+    /// Order in which replicas were first seen, which determines their colour.
     copies: BTreeMap<String, usize>,
 }
 
@@ -317,14 +317,15 @@ impl Printer {
         let colour = *self.copies.entry(format!("{key} {}", record.copy)).or_insert(order);
         let paint = self.terminal.stdout_paint();
         let time = if self.timestamps { format!("{} ", clock_time(record.at)) } else { String::new() };
-        // In a pipe a program reads the bytes as they were written; a terminal obeys only colours.
+        // Pass the text unchanged to a pipe. On a terminal, allow only colour escape sequences.
         let text = if self.terminal.stdout_tty { tame(&record.text) } else { record.text.clone() };
         self.terminal.line(&format!("{} {time}{text}", paint.copy(colour, &format!("{name} |"))))?;
         Ok(())
     }
 }
 
-/// A line with its colours, but without sequences that move the cursor or write elsewhere.
+/// Keeps the colour sequences of a line and escapes other control characters, which could move the cursor or write
+/// elsewhere.
 fn tame(text: &str) -> String {
     if !text.chars().any(|c| c.is_control() && c != '\t') {
         return text.to_owned();

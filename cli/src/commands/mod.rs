@@ -1,4 +1,4 @@
-//! One module a verb: its flags, its examples, and `run`.
+//! CLI commands and the helpers they share. Each command has a module with its flags, examples and `run` function.
 
 pub mod access;
 pub mod agent;
@@ -76,10 +76,10 @@ use crate::output::Terminal;
 use crate::target::{self, Scope};
 use crate::{follow, project};
 
-/// How long verbs wait for their effect unless told otherwise.
+/// Default time a command waits for its change to take effect.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 
-/// Pause between two looks at the copies.
+/// Interval between polls of the replicas.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 /// `--project` and `--env`
@@ -102,47 +102,48 @@ impl ScopeArgs {
 /// `--no-wait` and `--timeout`
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct WaitArgs {
-    /// Return as soon as the server has taken the request
+    /// Return as soon as the server accepts the request
     #[arg(long)]
     pub no_wait: bool,
-    /// Longest time to wait, such as 90s or 5m; the work goes on after it (exit code 7) [default: 30m]
+    /// Maximum time to wait, such as 90s or 5m; on timeout the operation continues (exit code 7) [default: 30m]
     #[arg(long, value_name = "TIME", conflicts_with = "no_wait")]
     pub timeout: Option<Span>,
 }
 
 impl WaitArgs {
-    /// Unset: do not wait.
+    /// Returns the time to wait, or `None` for `--no-wait`.
     pub fn limit(&self) -> Option<Duration> {
         (!self.no_wait).then(|| self.timeout.map_or(WAIT_DEFAULT, Span::as_duration))
     }
 }
 
-/// What a verb that asks the API works with.
+/// State shared by commands that call the API.
 pub struct Session {
     pub terminal: Terminal,
     pub client: Client,
     /// `--project` and `--env`.
     pub scope: Scope,
-    /// Project and environment of the project file here, else of the context: they decide between several.
+    /// Project and environment from the local project file, or else from the context. They resolve ambiguous names.
     pub defaults: Scope,
 }
 
 impl Session {
-    /// Reads the context; sends nothing yet.
+    /// Loads the context. Sends no request.
     pub fn open(global: &Global, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
         let store = Store::open().map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot find the contexts"))?;
         let context = crate::context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
         Session::with(context, scope.scope(), terminal)
     }
 
-    /// Of a context at hand: the dev role has just made one.
+    /// Creates a session from an existing context, such as the one `optimus dev` has just created.
     pub fn with(context: Context, scope: Scope, terminal: Terminal) -> Result<Self, Failure> {
         let client = Client::new(&context)?;
         let defaults = project::scope_here().or(&Scope { project: context.project, environment: context.environment });
         Ok(Session { terminal, client, scope, defaults })
     }
 
-    /// For verbs that only look. Without a leader they show what the server last knew, and say so: that is when people look.
+    /// Fetches the cluster status for a read-only command. Without a leader, the session switches to stale reads and
+    /// prints a warning, because an outage is when users most need to inspect the cluster.
     pub async fn or_stale(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
         let (client, answer) = self.client.get_or_stale::<ClusterStatus>("/v1/status", what).await?;
         if let Some(age) = answer.staleness {
@@ -157,7 +158,7 @@ impl Session {
         Ok((Session { client, ..self }, answer.value))
     }
 
-    /// Whether a node runs containers. They are taken to while there is no node, and for who may not see nodes.
+    /// Returns whether any node can run containers. Assumes so if there are no nodes or the user may not list them.
     pub async fn runs_containers(&self) -> Result<bool, Failure> {
         let one = ("page_size", "1".to_owned());
         let with_driver = ("filter", "drivers : \"container\"".to_owned());
@@ -172,7 +173,7 @@ impl Session {
         }
     }
 
-    /// Keeps the CAs that the cluster tells of, so that this machine still knows it when the present one is replaced.
+    /// Stores the CA certificates that the cluster reports, so that this machine still trusts it after a CA rotation.
     pub fn learn_ca(&self, ca_pem: &str) {
         if let Ok(store) = Store::open()
             && let Err(error) = store.learn_ca(|context| self.client.is_of(context), ca_pem)
@@ -181,7 +182,8 @@ impl Session {
         }
     }
 
-    /// The path of the copy that `text` means. Of a workload the first that is ready, or else runs.
+    /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
+    /// the first running one.
     pub async fn copy(&self, text: &str) -> Result<(String, String), Failure> {
         let target::Found { key, copy } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
         let name = match copy {
@@ -197,7 +199,7 @@ impl Session {
         Ok((format!("{}/allocations/{name}", target::path(&key)), name))
     }
 
-    /// Waits for the deployment an action started, if any, and says how it ended.
+    /// Waits for the deployment that an action started, if any, and reports the outcome.
     pub async fn finish_action(&self, answer: ActionAnswer, wait: &WaitArgs, said: &str, request_id: Option<&str>) -> Result<(), Failure> {
         let ActionAnswer { index, deployment, changed } = answer;
         if !changed {
@@ -217,17 +219,17 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until no copy of the workload runs any more.
+    /// Waits until no replica of the workload is running.
     pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
         let open = |copies: &[Allocation]| {
-            // A copy on a node that does not answer cannot be waited for.
+            // Ignore replicas on unreachable nodes: waiting for them would never end.
             let left = copies.iter().filter(|copy| !copy.phase.is_terminal() && copy.current).count();
             (left > 0).then(|| format!("{left} still running"))
         };
         self.wait_for(path, limit, resume, open).await
     }
 
-    /// Waits until `wanted` copies are ready and no other runs.
+    /// Waits until `wanted` replicas are ready and no others are running.
     pub async fn wait_until_scaled(&self, path: &str, wanted: u32, limit: Duration, resume: &str) -> Result<(), Failure> {
         let open = |copies: &[Allocation]| {
             let ready = copies.iter().filter(|copy| copy.desired_run && copy.ready).count();
@@ -237,7 +239,7 @@ impl Session {
         self.wait_for(path, limit, resume, open).await
     }
 
-    /// Looks at the copies until `open` says that nothing is open. Ctrl-C ends the waiting only.
+    /// Polls the replicas until `pending` returns `None`. Ctrl-C stops the wait, not the operation.
     async fn wait_for(
         &self,
         path: &str,
@@ -267,7 +269,7 @@ impl Session {
     }
 }
 
-/// The folder for data of a role: `/var/lib/optimus/ROLE` for root, else below `$XDG_DATA_HOME`.
+/// Returns the data directory of a role: `/var/lib/optimus/ROLE` for root, otherwise under `$XDG_DATA_HOME`.
 pub(crate) fn data_dir(role: &str, for_root: bool) -> Result<PathBuf, Failure> {
     // SAFETY: geteuid has no preconditions and cannot fail.
     let root = unsafe { libc::geteuid() } == 0;

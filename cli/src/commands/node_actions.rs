@@ -1,4 +1,4 @@
-//! What `optimus nodes` does to a host: show, label, pool, cordon, drain.
+//! Subcommands of `optimus nodes` that act on one node: show, label, pool, cordon and drain.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::commands::{Session, WaitArgs};
 use crate::error::{Exit, Failure, printable};
 use crate::output::{count, took};
 
-/// Pause between two looks at a drain.
+/// Interval between polls of a drain.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
@@ -18,21 +18,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
     before_help = "Examples:\n  optimus nodes drain host-1 --preview     where each copy would go, and what would wait\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
 )]
 pub struct Drain {
-    /// Its name, or its id where two have one name
+    /// Node name, or its ID if the name is ambiguous
     node: Name,
-    /// Only say what would happen
+    /// Show what would happen without draining
     #[arg(long, conflicts_with_all = ["cancel", "force", "deadline"])]
     preview: bool,
-    /// Stop what is left after so long
+    /// Stop any remaining replicas after this time
     #[arg(long, value_name = "TIME", conflicts_with = "force")]
     deadline: Option<Span>,
-    /// Stop everything now, whether there is room elsewhere or not
+    /// Stop all replicas now, even if there is no capacity elsewhere
     #[arg(long)]
     force: bool,
-    /// Leave daemons where they are
+    /// Leave daemons running on the node
     #[arg(long)]
     keep_daemons: bool,
-    /// Stop draining; what still runs there stays
+    /// Cancel the drain; replicas still on the node stay there
     #[arg(long, conflicts_with_all = ["force", "deadline", "keep_daemons"])]
     cancel: bool,
     #[command(flatten)]
@@ -63,7 +63,7 @@ pub async fn pool(session: &Session, node: &Name, pool: &Name) -> Result<(), Fai
     done(session, &row, &format!("is in pool {}", row.pool))
 }
 
-/// `zone=b` sets, `zone-` takes away.
+/// Changes the labels of a node: `zone=b` sets a label and `zone-` removes it.
 pub async fn label(session: &Session, node: &Name, changes: &[String]) -> Result<(), Failure> {
     let mut labels = BTreeMap::new();
     for change in changes {

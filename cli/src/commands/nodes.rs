@@ -1,4 +1,4 @@
-//! `optimus nodes`
+//! `optimus nodes`: lists and removes nodes, manages join tokens, and dispatches the other node subcommands.
 
 use optimus_common::api::v1::{ActionAnswer, JoinTokenAnswer, JoinTokenRequest, LiveJoinToken, Node, NodePhase, Page, RemoveAnswer};
 use optimus_common::join_token::{JoinToken, Role};
@@ -24,52 +24,52 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List hosts
+    /// List nodes
     #[command(before_help = "Examples:\n  optimus nodes ls")]
     Ls,
-    /// Show one host, its labels, and what is left of its drain
+    /// Show a node with its labels and drain progress
     #[command(before_help = "Examples:\n  optimus nodes show host-1")]
     Show {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
-    /// Set labels of a host, over those of its agent
+    /// Set labels on a node; they override the agent's labels
     #[command(before_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-")]
     Label {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
-        /// NAME=VALUE sets one, NAME- takes one away
+        /// NAME=VALUE sets a label; NAME- removes it
         #[arg(required = true, value_name = "LABEL")]
         labels: Vec<String>,
     },
-    /// Put a host into a pool
+    /// Move a node to a pool
     #[command(before_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default")]
     Pool {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
         pool: Name,
     },
-    /// Give a host no new copies; those it has stay
+    /// Stop scheduling new replicas on a node; existing replicas keep running
     #[command(before_help = "Examples:\n  optimus nodes cordon host-1")]
     Cordon {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
-    /// Let a host take copies again; also ends a drain
+    /// Resume scheduling on a node; also ends a drain
     #[command(before_help = "Examples:\n  optimus nodes uncordon host-1")]
     Uncordon {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
-    /// Empty a host: its copies are replaced elsewhere, a few at a time
+    /// Drain a node: replace its replicas on other nodes, a few at a time
     Drain(node_actions::Drain),
-    /// Remove a host for good: its certificate is revoked and its copies start elsewhere
+    /// Remove a node permanently: revoke its certificate and reschedule its replicas
     #[command(before_help = "Examples:\n  optimus nodes rm host-7")]
     Rm {
-        /// Its name, or its id where two have one name
+        /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
-    /// Make a token that lets agents join; it is shown once
+    /// Create a join token for agents; it is shown once
     #[command(
         before_help = "Examples:\n  optimus nodes join-token > token.txt\n  optimus nodes join-token --uses 10 --ttl 1d\n  optimus nodes join-token ls",
         args_conflicts_with_subcommands = true
@@ -77,10 +77,10 @@ enum What {
     JoinToken {
         #[command(subcommand)]
         what: Option<Tokens>,
-        /// How long it may be used [default: 1h, at most 30d]
+        /// Lifetime of the token [default: 1h, at most 30d]
         #[arg(long, value_name = "TIME")]
         ttl: Option<Span>,
-        /// How many agents may use it [default: 1]
+        /// Number of agents that can use the token [default: 1]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: Option<u32>,
     },
@@ -88,9 +88,9 @@ enum What {
 
 #[derive(Debug, clap::Subcommand)]
 enum Tokens {
-    /// List the join tokens that still let somebody in: agents or servers
+    /// List valid join tokens for agents and servers
     Ls,
-    /// Revoke a join token; who has joined with it stays
+    /// Revoke a join token; members that already joined with it are not affected
     Rm { id: TokenId },
 }
 

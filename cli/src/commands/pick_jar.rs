@@ -1,4 +1,4 @@
-//! `optimus pick-jar`: a step of builds of Java, which only know after the build what runs.
+//! `optimus pick-jar`: a step of Java builds, where the executable jar is known only after the build.
 
 use std::path::PathBuf;
 
@@ -8,9 +8,9 @@ use crate::error::{Exit, Failure};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory the build puts its jars into
+    /// Directory that contains the built jars
     dir: PathBuf,
-    /// Where the one that runs is copied to
+    /// Path to copy the executable jar to
     to: PathBuf,
 }
 

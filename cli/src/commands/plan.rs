@@ -1,4 +1,4 @@
-//! `optimus plan`
+//! `optimus plan`: previews a deploy, and can save the plan for `optimus deploy --plan`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ pub const EXAMPLES: &str = "Examples:
   optimus plan --out plan.json        and keep it
   optimus deploy --plan plan.json     do exactly that, or refuse";
 
-/// Copies listed of one workload.
+/// Maximum number of replica changes listed per workload.
 const MOVES_SHOWN: usize = 20;
 
-/// What `--out` writes: a plan, and the text of the project file it was made of, which its release keeps.
+/// The file that `--out` writes: a plan and the text of its project file, which the release stores.
 #[derive(Serialize, Deserialize)]
 pub struct PlanFile {
     #[serde(flatten)]

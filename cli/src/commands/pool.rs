@@ -1,4 +1,4 @@
-//! `optimus pool`
+//! `optimus pool`: lists node pools and sets their placement strategy.
 
 use optimus_common::Name;
 use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveAnswer};
@@ -27,15 +27,16 @@ enum What {
     /// Show one pool and its nodes
     #[command(before_help = "Examples:\n  optimus pool show gpu")]
     Show { pool: Name },
-    /// Set how copies are laid out over the nodes of a pool; those that run stay
+    /// Set the placement strategy of a pool; running replicas are not moved
     #[command(before_help = "Examples:\n  optimus pool set gpu --layout bin-pack\n  optimus pool set default --layout spread")]
     Set {
         pool: Name,
-        /// `spread`: the node with the most room; `bin-pack`: the fullest one that has room, so that others stay free
+        /// `spread` picks the node with the most free capacity; `bin-pack` picks the fullest node that fits, keeping
+        /// others free
         #[arg(long, value_name = "LAYOUT", value_parser = ["spread", "bin-pack"])]
         layout: String,
     },
-    /// Forget what was set for a pool; its nodes stay in it
+    /// Reset the settings of a pool; its nodes stay in the pool
     #[command(before_help = "Examples:\n  optimus pool rm gpu")]
     Rm { pool: Name },
 }

@@ -1,4 +1,4 @@
-//! `optimus projects`
+//! `optimus projects`: lists projects with their environments and replica counts.
 
 use optimus_common::Name;
 use optimus_common::api::environments::Project;
@@ -16,7 +16,7 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only this one
+    /// Show only this project
     project: Option<Name>,
 }
 

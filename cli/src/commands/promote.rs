@@ -1,4 +1,4 @@
-//! `optimus promote`: lets what proved itself take over, or brings releases from one environment to another.
+//! `optimus promote`: promotes the canaries of a deployment, or promotes releases from one environment to another.
 
 use optimus_common::Name;
 use optimus_common::api::environments::{PromoteAnswer, PromoteRequest};
@@ -17,22 +17,22 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `web`, `env/web` or `project/env/web`; with --from only names, and none for all that run there
+    /// `web`, `env/web` or `project/env/web`; with --from, plain names, or none for all workloads in that environment
     #[arg(value_name = "WORKLOAD", required_unless_present = "from")]
     workloads: Vec<String>,
-    /// Take releases from this environment
+    /// Environment to take the releases from
     #[arg(long, value_name = "ENV", requires = "to")]
     from: Option<Name>,
-    /// Bring them to this one, with its overlay and its secrets
+    /// Environment to deploy them to, with its own overlay and secrets
     #[arg(long, value_name = "ENV", requires = "from")]
     to: Option<Name>,
-    /// Which release of the workload [default: the last that was deployed with success]
+    /// Release to promote [default: the last one deployed successfully]
     #[arg(long, value_name = "RELEASE", requires = "from")]
     release: Option<u64>,
-    /// Show what would change and deploy nothing
+    /// Show what would change without deploying
     #[arg(long, requires = "from", conflicts_with_all = ["no_wait", "timeout"])]
     dry_run: bool,
-    /// Why, for those who look at it later
+    /// Reason to record with the promotion
     #[arg(long, value_name = "TEXT", conflicts_with = "from")]
     reason: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `optimus access providers`
+//! `optimus access providers`: configures OIDC identity providers for single sign-on and federated login.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,45 +24,46 @@ pub const EXAMPLES: &str = "Examples:
 pub enum What {
     /// List identity providers
     Ls,
-    /// Show one identity provider; its client secret is shown to nobody
+    /// Show an identity provider; the client secret is never shown
     Show { name: Name },
-    /// Let people log in with an identity provider, or change how; its client secret is asked for, or the first line of standard input
+    /// Add or update an identity provider; the client secret is prompted for, or read from the first line of standard
+    /// input
     Set(Box<Set>),
-    /// Let nobody log in with a provider any more
+    /// Remove an identity provider
     Rm { name: Name },
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Set {
     name: Name,
-    /// Its URL, as it writes it itself
+    /// Issuer URL, exactly as the provider reports it
     #[arg(long, value_name = "URL")]
     issuer: String,
-    /// What it calls this cluster
+    /// Client ID of this cluster at the provider
     #[arg(long, value_name = "ID")]
     client_id: String,
-    /// Ask for no client secret: the one stored stays, or it needs none
+    /// Do not prompt for a client secret: keep the stored one, or use none
     #[arg(long)]
     no_secret: bool,
-    /// What people call it, on the button of the login page [default: its name]
+    /// Label of the button on the login page [default: the provider's name]
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
-    /// What to ask it for beside `openid`, with commas between [default: profile,email]
+    /// Comma-separated scopes to request in addition to `openid` [default: profile,email]
     #[arg(long, value_name = "SCOPES", value_delimiter = ',')]
     scopes: Option<Vec<String>>,
-    /// The claim that becomes a user's name [default: preferred_username]
+    /// Claim to use as the user name [default: preferred_username]
     #[arg(long, value_name = "CLAIM")]
     name_claim: Option<String>,
-    /// The claim with their groups, such as `groups` or `realm_access.roles` [default: groups]
+    /// Claim that lists the user's groups, such as `groups` or `realm_access.roles` [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
-    /// Let in only those of whom this is said; may be given more than once
+    /// Accept only tokens with this claim value (repeatable)
     #[arg(long, value_name = "CLAIM=VALUE")]
     require: Vec<String>,
-    /// File with the CA that vouches for it [default: those this server's host trusts]
+    /// File with the CA certificate of the provider [default: the trust store of the server's host]
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Let in programs, not people: who comes with a token of its that says what --require asks for acts as this user
+    /// Authenticate programs instead of users: a token that matches --require acts as this user
     #[arg(long, value_name = "USER", requires = "require")]
     acts_as: Option<UserName>,
 }

@@ -1,4 +1,4 @@
-//! `optimus ps`
+//! `optimus ps`: lists replicas.
 
 use optimus_common::api::v1::{Allocation, Page};
 
@@ -16,9 +16,9 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `web`, `env/web`, `project/env/web`, or a copy such as `web-0`
+    /// `web`, `env/web`, `project/env/web`, or a replica such as `web-0`
     workload: Option<String>,
-    /// Also copies that have ended
+    /// Include replicas that have ended
     #[arg(long, short)]
     all: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `optimus quota`
+//! `optimus quota`: manages the resource quotas of projects and environments.
 
 use optimus_common::api::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveAnswer};
 use optimus_common::{Bytes, Millicores, Name};
@@ -22,10 +22,10 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List quotas with what is used of them
+    /// List quotas and their usage
     #[command(before_help = "Examples:\n  optimus quota ls\n  optimus quota ls shop")]
     Ls {
-        /// Only this project
+        /// List only the quotas of this project
         project: Option<Name>,
     },
     /// Show one quota
@@ -34,7 +34,7 @@ enum What {
         /// `project` or `project/env`
         scope: String,
     },
-    /// Limit what may be reserved together; what is not named has no limit. Copies that run stay
+    /// Limit the total reservations; omitted resources are unlimited, and running replicas are not stopped
     #[command(
         before_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --copies 50 --devices 2"
     )]
@@ -51,19 +51,19 @@ enum What {
 struct Set {
     /// `project` or `project/env`
     scope: String,
-    /// Cores, such as 8 or 0.5
+    /// Total CPU cores, such as 8 or 0.5
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
-    /// Memory requests together, such as 16G
+    /// Total memory requests, such as 16G
     #[arg(long, value_name = "SIZE")]
     memory: Option<Bytes>,
-    /// Disk, such as 200G
+    /// Total disk, such as 200G
     #[arg(long, value_name = "SIZE")]
     disk: Option<Bytes>,
-    /// Copies
+    /// Total number of replicas
     #[arg(long, value_name = "N")]
     copies: Option<u32>,
-    /// Devices
+    /// Total number of devices
     #[arg(long, value_name = "N")]
     devices: Option<u32>,
 }
@@ -99,7 +99,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-/// `shop` or `shop/prod`
+/// Returns the API path of the quota for `shop` or `shop/prod`.
 fn path(scope: &str) -> Result<String, Failure> {
     let parts: Vec<Option<Name>> = scope.split('/').map(|part| Name::new(part).ok()).collect();
     match parts.as_slice() {
@@ -110,10 +110,10 @@ fn path(scope: &str) -> Result<String, Failure> {
     }
 }
 
-/// What is reserved, the limit, and whether it is above.
+/// The reserved amount, the limit, and whether the limit is exceeded.
 type Held = (String, String, bool);
 
-/// `2 of 8`, for each limit.
+/// Returns the usage of each resource, or `None` for a resource without a limit.
 fn columns(quota: &Quota) -> [(&'static str, Option<Held>); 5] {
     let QuotaLimits { cpu, memory, disk, copies, devices } = quota.limits;
     let QuotaUsed { cpu: cpu_used, memory: memory_used, disk: disk_used, copies: copies_used, devices: devices_used } = quota.used;

@@ -1,4 +1,4 @@
-//! `optimus rebalance`
+//! `optimus rebalance`: moves replicas to balance the nodes, or configures automatic rebalancing.
 
 use optimus_common::Span;
 use optimus_common::api::v1::{RebalanceAnswer, RebalanceRequest, RebalanceSettings};
@@ -15,16 +15,16 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only say what would move
+    /// Show what would move without moving anything
     #[arg(long)]
     dry_run: bool,
-    /// Whether it also runs by itself
+    /// Turn automatic rebalancing on or off
     #[arg(long, value_name = "ON_OR_OFF", value_parser = ["on", "off"], conflicts_with = "dry_run")]
     auto: Option<String>,
-    /// Most copies moved in each interval
+    /// Maximum number of replicas moved per interval
     #[arg(long, value_name = "N", conflicts_with = "dry_run")]
     moves: Option<u32>,
-    /// Length of an interval
+    /// Length of the interval
     #[arg(long, value_name = "TIME", conflicts_with = "dry_run")]
     every: Option<Span>,
 }

@@ -1,4 +1,4 @@
-//! `optimus releases`
+//! `optimus releases`: lists the releases of a workload, or prints the project file of one.
 
 use optimus_common::api::releases::Release;
 use optimus_common::api::v1::Page;
@@ -18,7 +18,7 @@ pub const EXAMPLES: &str = "Examples:
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
     workload: String,
-    /// Print the file this release was deployed from
+    /// Release whose project file to print
     number: Option<u64>,
     #[command(flatten)]
     scope: ScopeArgs,

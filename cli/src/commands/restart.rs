@@ -1,4 +1,4 @@
-//! `optimus restart`
+//! `optimus restart`: starts a rolling restart of a workload.
 
 use optimus_common::api::v1::ActionAnswer;
 

@@ -1,4 +1,4 @@
-//! `optimus rm`
+//! `optimus rm`: stops and removes a workload after confirmation.
 
 use std::io::BufRead;
 
@@ -20,7 +20,7 @@ pub const EXAMPLES: &str = "Examples:
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
     workload: String,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `optimus run`
+//! `optimus run`: starts a run of a job and waits for it.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -26,10 +26,10 @@ pub const EXAMPLES: &str = "Examples:
 pub struct Args {
     /// `report`, `env/report` or `project/env/report`
     job: String,
-    /// A parameter the job asks for
+    /// Value of a job parameter (repeatable)
     #[arg(long = "param", short = 'p', value_name = "NAME=VALUE", value_parser = param)]
     params: Vec<(String, String)>,
-    /// File given to the run, at most 16 KiB; `-` reads standard input
+    /// File to pass to the run, at most 16 KiB; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     payload: Option<PathBuf>,
     /// Project of the job
@@ -98,7 +98,7 @@ fn read_payload(path: &PathBuf) -> Result<String, Failure> {
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 
-/// Follows a run to its end. Ctrl-C ends the waiting only.
+/// Waits for a run to finish. Ctrl-C stops the wait, not the run.
 async fn wait(session: &Session, path: &str, mut run: JobRun, mut index: u64, limit: Duration) -> Result<JobRun, Failure> {
     let resume = format!("optimus runs {}", run.key);
     let until = tokio::time::Instant::now() + limit;

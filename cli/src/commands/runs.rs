@@ -1,4 +1,4 @@
-//! `optimus runs`
+//! `optimus runs`: lists the runs of a job, or cancels one.
 
 use optimus_common::api::v1::{JobRun, Page, RunAnswer, RunPhase, RunTrigger};
 
@@ -18,7 +18,7 @@ pub const EXAMPLES: &str = "Examples:
 pub struct Args {
     /// `report`, `env/report` or `project/env/report`
     job: String,
-    /// Cancel the run of this number
+    /// Cancel the run with this number
     #[arg(long, value_name = "NUMBER")]
     cancel: Option<u64>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `optimus scale`
+//! `optimus scale`: changes the replica count or the resources of a workload.
 
 use optimus_common::api::v1::{ActionAnswer, ScaleRequest};
 
@@ -18,13 +18,13 @@ pub const EXAMPLES: &str = "Examples:
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
     workload: String,
-    /// How many copies
+    /// Number of replicas
     #[arg(required_unless_present_any = ["cpu", "memory"])]
     copies: Option<u32>,
-    /// Cores of each copy: its share, and its limit
+    /// CPU cores per replica, as both its share and its limit
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
-    /// Memory of each copy: a limit, or what is reserved and the limit, as `64M..128M`
+    /// Memory per replica: a limit, or a request and a limit such as `64M..128M`
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory: Option<(Option<Bytes>, Bytes)>,
     #[command(flatten)]
@@ -51,13 +51,13 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     let no_deployment = answer.value.deployment.is_none();
     session.finish_action(answer.value, &args.wait, &said, answer.request_id.as_deref()).await?;
     match (args.wait.limit().filter(|_| no_deployment), args.copies) {
-        // Fewer copies need no deployment, only those above the number to end.
+        // Scaling down creates no deployment, so wait for the excess replicas to stop.
         (Some(limit), Some(copies)) => session.wait_until_scaled(&target::path(&key), copies, limit, &format!("optimus ps {key}")).await,
         _ => Ok(()),
     }
 }
 
-/// `128M`, or `64M..128M`: reserved and limit. A limit alone is reserved as well.
+/// Parses `128M` or `64M..128M` into a request and a limit. A single value is used for both.
 pub fn memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
     let size = |part: &str| part.trim().parse::<Bytes>().map_err(|error| error.to_string());
     match text.split_once("..") {
@@ -66,7 +66,7 @@ pub fn memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
     }
 }
 
-/// Verbs that act on a whole workload take no copy.
+/// Resolves `text` to a workload. Rejects a replica name, because the calling command acts on whole workloads.
 pub async fn workload_only(session: &Session, text: &str, verb: &str) -> Result<optimus_common::WorkloadKey, Failure> {
     let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
     match found.copy {

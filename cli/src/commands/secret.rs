@@ -1,4 +1,4 @@
-//! `optimus secret`
+//! `optimus secret`: sets, rotates, lists and removes secrets.
 
 use std::fmt::Write as _;
 use std::io::Read;
@@ -32,13 +32,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List secrets and who reads them
+    /// List secrets and the workloads that use them
     #[command(before_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod")]
     Ls {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Show one secret: its versions and who reads them
+    /// Show the versions of a secret and the workloads that use it
     #[command(before_help = "Examples:\n  optimus secret show DATABASE_URL\n  optimus secret show shop/prod/DATABASE_URL")]
     Show {
         /// `NAME`, or `project/env/NAME`
@@ -46,34 +46,35 @@ enum What {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Set a secret, from standard input, a file, or asked for; never from the command line, which others can see
+    /// Set a secret from standard input, a file or a prompt; never from an argument, which other users can see
     #[command(
         before_help = "Examples:\n  optimus secret set DATABASE_URL\n  pass show shop/db | optimus secret set DATABASE_URL --env prod\n  optimus secret set TLS_KEY --file key.pem --restart"
     )]
     Set {
         /// `NAME`, or `project/env/NAME`
         secret: String,
-        /// Take the value from this file, as it is
+        /// Read the value verbatim from this file
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Restart what uses it, a few copies at a time; else it has the new version with its next deployment
+        /// Start a rolling restart of the workloads that use the secret; otherwise they get it with their next
+        /// deployment
         #[arg(long)]
         restart: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Set another value and give it to all that uses the secret, without downtime: copies are signalled if they read it from a
-    /// file that says so, else restarted a few at a time
+    /// Set a new value and roll it out without downtime: replicas are signalled if their config file specifies it, and
+    /// otherwise get a rolling restart
     #[command(
         before_help = "Examples:\n  optimus secret rotate TLS_KEY --file key.pem\n  optimus secret rotate SESSION_KEY --env prod --random"
     )]
     Rotate {
         /// `NAME`, or `project/env/NAME`
         secret: String,
-        /// Take the value from this file, as it is
+        /// Read the value verbatim from this file
         #[arg(long, value_name = "FILE", conflicts_with = "random")]
         file: Option<PathBuf>,
-        /// Make a value: 64 random hexadecimal digits
+        /// Generate a value of 64 random hexadecimal digits
         #[arg(long)]
         random: bool,
         #[command(flatten)]
@@ -134,18 +135,18 @@ async fn set(session: &Session, name: &str, path: &str, value: SecretValue, rest
     said(session, &answer)
 }
 
-/// 32 random bytes, as text.
+/// Generates 32 random bytes as hex.
 fn made() -> SecretValue {
     let mut bytes = Zeroizing::new([0u8; 32]);
     HostEnv::new().entropy.fill(bytes.as_mut_slice());
-    let mut text = Zeroizing::new(String::with_capacity(64)); // never grows: no copy is left behind
+    let mut text = Zeroizing::new(String::with_capacity(64)); // never reallocates, so no unzeroized copy remains
     for byte in bytes.iter() {
         let _ = write!(text, "{byte:02x}");
     }
     SecretValue::new(text).expect("digits are text")
 }
 
-/// The secret a word means, for people and as a path.
+/// Resolves a secret name to its display name and API path.
 fn address(session: &Session, word: &str) -> Result<(String, String), Failure> {
     let scope = session.scope.or(&session.defaults);
     let parts: Vec<&str> = word.split('/').collect();
@@ -164,7 +165,7 @@ fn address(session: &Session, word: &str) -> Result<(String, String), Failure> {
     Ok((format!("{project}/{environment}/{name}"), format!("/v1/projects/{project}/envs/{environment}/secrets/{name}")))
 }
 
-/// From the file, the terminal or standard input; one line end of the latter is not part of it.
+/// Reads the value from the file, a prompt or standard input. A single trailing newline on standard input is dropped.
 fn value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let bad = |why: String| Failure::usage(format!("cannot set secret {name}")).because(why);
     let text = match file {
@@ -186,7 +187,7 @@ fn given(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, String> {
 }
 
 fn read(from: impl Read) -> Result<Zeroizing<String>, String> {
-    let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never grows: no copy is left behind
+    let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never reallocates, so no unzeroized copy remains
     from.take(SECRET_MAX as u64 + 3).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
     let text = std::str::from_utf8(&bytes).map_err(|_| "it is not text; encode it, with base64 for example".to_owned())?;
     Ok(Zeroizing::new(text.to_owned()))

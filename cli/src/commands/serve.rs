@@ -1,4 +1,4 @@
-//! `optimus serve`: a directory of files for browsers, also what a static site runs as.
+//! `optimus serve`: a static file server. Static site workloads run it too.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,10 +21,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory with the files
+    /// Directory to serve
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// Answer paths that are no file with index.html
+    /// Serve index.html for paths that match no file (for single-page applications)
     #[arg(long)]
     app: bool,
     /// Port to listen on
@@ -76,7 +76,7 @@ async fn answer(State(site): State<Arc<Site>>, request: Request) -> Response {
     }
     let last = path.rsplit('/').next().unwrap_or("");
     if last.contains('.') {
-        return missing(&site.dir, request).await; // a file that is not there is no page
+        return missing(&site.dir, request).await; // a missing asset gets no page fallback
     }
     if !last.is_empty() {
         let page = file(&site.dir, again(&request, Some(&format!("{path}.html")))).await;
@@ -87,13 +87,13 @@ async fn answer(State(site): State<Arc<Site>>, request: Request) -> Response {
     if site.app { file(&site.dir, again(&request, Some("/index.html"))).await } else { missing(&site.dir, request).await }
 }
 
-/// `.git`, `.env`: nothing that begins with a dot, but what is well known.
+/// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
 fn is_hidden(path: &str) -> bool {
     let plain = path.replace("%2e", ".").replace("%2E", ".");
     plain.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
 }
 
-/// The request without its body, for this path or another.
+/// Copies the request without its body, optionally with another path.
 fn again(request: &Request, path: Option<&str>) -> Request {
     let mut other = Request::new(Body::empty());
     *other.method_mut() = request.method().clone();
@@ -109,14 +109,14 @@ async fn file(dir: &Path, request: Request) -> Response {
     }
 }
 
-/// 404, with the site's own page for it if there is one.
+/// Responds with 404, using the site's `404.html` if it exists.
 async fn missing(dir: &Path, request: Request) -> Response {
     let page = dir.join("404.html");
     if !page.is_file() {
         return (StatusCode::NOT_FOUND, "not found\n").into_response();
     }
     let mut request = again(&request, None);
-    request.headers_mut().clear(); // what a browser holds of another page says nothing of this one
+    request.headers_mut().clear(); // conditional headers refer to the requested page, not this one
     match ServeFile::new(page).oneshot(request).await {
         Ok(response) => (StatusCode::NOT_FOUND, response.into_response()).into_response(),
         Err(never) => match never {},

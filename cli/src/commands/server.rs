@@ -1,4 +1,4 @@
-//! `optimus server`
+//! `optimus server`: flags and configuration of a control plane server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where the cluster's state is kept [default: /var/lib/optimus/server for root, else $XDG_DATA_HOME/optimus/server]
+    /// Data directory for cluster state [default: /var/lib/optimus/server for root, else $XDG_DATA_HOME/optimus/server]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address of the API (HTTPS)
@@ -35,13 +35,13 @@ pub struct Args {
     /// Address agents connect to (QUIC, UDP)
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7601")]
     agent_listen: SocketAddr,
-    /// host:port that agents reach --agent-listen at; goes into join tokens [default: --agent-listen]
+    /// Address at which agents reach --agent-listen; included in join tokens [default: --agent-listen]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     advertise: Option<String>,
-    /// Further name the API may be asked under (repeatable)
+    /// Additional host name that the API accepts (repeatable)
     #[arg(long = "allow-host", value_name = "HOST")]
     allow_hosts: Vec<String>,
-    /// Join the cluster this token of `optimus cluster join-token` is for; a server that is a member already needs none
+    /// Join a cluster with a token from `optimus cluster join-token`; not needed once the server is a member
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
     #[command(flatten)]
@@ -52,26 +52,27 @@ pub struct Args {
     root_key: RootKeyArgs,
 }
 
-/// How the API stands towards the world.
+/// Options for the API's TLS, trusted proxies and limits.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "API")]
 struct EdgeArgs {
-    /// Certificate (PEM) shown to those who ask for a name it holds; read again when it changes. Others see the cluster's
+    /// TLS certificate (PEM) for the names it covers, reloaded on change; other names get the cluster's certificate
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// Its private key (PEM)
+    /// Private key (PEM) of --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Proxy whose `Forwarded` and `X-Forwarded-For` are believed: an address, or a network such as 10.0.0.0/8 (repeatable)
+    /// Trust `Forwarded` and `X-Forwarded-For` from this proxy address or network, such as 10.0.0.0/8 (repeatable)
     #[arg(long = "trust-proxy", value_name = "NETWORK")]
     trusted_proxies: Vec<Network>,
-    /// Let webhooks go to programs on this host, too
+    /// Allow webhooks to target this host
     #[arg(long)]
     local_webhooks: bool,
-    /// Requests a user may send in a minute, over all servers; an address may send twice as many. 0: no limit [default: 60000]
+    /// Requests per minute per user, across all servers; an IP address may send twice as many. 0 disables the limit
+    /// [default: 60000]
     #[arg(long, value_name = "N")]
     rate_limit: Option<u32>,
-    /// WebSockets a user may have open at this server [default: 32]
+    /// Maximum open WebSockets per user on this server [default: 32]
     #[arg(long, value_name = "N")]
     streams_per_user: Option<u16>,
 }
@@ -95,34 +96,34 @@ impl EdgeArgs {
     }
 }
 
-/// What a server writes for the day it is lost.
+/// Options for disaster recovery: scheduled snapshots and the log archive.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Exports and archive")]
 struct RescueArgs {
-    /// Export the whole state into this directory every so often (the leader does)
+    /// Write periodic snapshots of the cluster state to this directory (on the leader)
     #[arg(long, value_name = "DIR", requires = "snapshot_recipients")]
     snapshot_dir: Option<PathBuf>,
-    /// Time between two exports, at least 10s
+    /// Interval between snapshots, at least 10s
     #[arg(long, value_name = "TIME", default_value = "1h", requires = "snapshot_dir")]
     snapshot_every: Span,
-    /// Exports kept
+    /// Number of snapshots to keep
     #[arg(long, value_name = "N", default_value = "24", requires = "snapshot_dir", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     snapshot_keep: u16,
-    /// age recipient (age1...) the exports are encrypted to (repeatable)
+    /// age recipient (age1...) to encrypt snapshots to (repeatable)
     #[arg(long = "snapshot-recipient", value_name = "AGE1", requires = "snapshot_dir")]
     snapshot_recipients: Vec<String>,
-    /// Archive every change into this directory, to restore to any point between two exports
+    /// Archive every change to this directory, for point-in-time recovery between snapshots
     #[arg(long, value_name = "DIR", requires = "archive_recipients")]
     archive_dir: Option<PathBuf>,
-    /// How far back the archive reaches, at least 1d
+    /// Retention of the archive, at least 1d
     #[arg(long, value_name = "TIME", default_value = "7d", requires = "archive_dir")]
     archive_keep: Span,
-    /// age recipient (age1...) the archive is encrypted to (repeatable)
+    /// age recipient (age1...) to encrypt the archive to (repeatable)
     #[arg(long = "archive-recipient", value_name = "AGE1", requires = "archive_dir")]
     archive_recipients: Vec<String>,
 }
 
-/// Shortest reach of an archive: what lies between two of its bases.
+/// Minimum retention of an archive: the interval between its base snapshots.
 const ARCHIVE_KEEP_MIN: Span = archiver::BASE_EVERY;
 
 impl RescueArgs {
@@ -148,27 +149,27 @@ impl RescueArgs {
     }
 }
 
-/// How to run a server.
+/// Resolved configuration of a server.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     /// Created if missing.
     pub data_dir: PathBuf,
     pub api_listen: SocketAddr,
-    /// UDP.
+    /// UDP address for agent connections.
     pub agent_listen: SocketAddr,
-    /// `host:port` for join tokens; unset: `agent_listen`.
+    /// `host:port` to put in join tokens. Defaults to `agent_listen`.
     pub advertise: Option<String>,
-    /// Host names, beside the listening address, that requests may carry.
+    /// Host names that requests may use, in addition to the listen address.
     pub allow_hosts: Vec<String>,
     /// Token of the cluster to join.
     pub join: Option<String>,
-    /// Scheduled exports and the archive.
+    /// Scheduled snapshots and the log archive.
     pub rescue: Options,
     pub edge: Edge,
 }
 
 impl Args {
-    /// The same server, joining with `token`.
+    /// Returns these arguments with a join token set.
     pub fn joining(self, token: String) -> Self {
         Args { join: Some(token), ..self }
     }
@@ -186,7 +187,7 @@ impl Args {
     }
 }
 
-/// `host:port` with a host name, an IPv4 address or an IPv6 address in brackets.
+/// Validates `host:port`, where the host is a name, an IPv4 address or a bracketed IPv6 address.
 fn host_port(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() || address.port() == 0 {

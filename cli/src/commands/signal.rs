@@ -1,4 +1,4 @@
-//! `optimus signal`
+//! `optimus signal`: sends a signal to the main process of a replica.
 
 use optimus_common::api::v1::{ActionAnswer, SignalRequest};
 use optimus_common::attach::Signal;
@@ -14,7 +14,7 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A copy such as `web-0`
+    /// Replica such as `web-0`
     #[arg(value_name = "COPY")]
     copy: String,
     /// HUP, INT, QUIT, USR1, USR2, TERM, WINCH or CONT

@@ -1,4 +1,4 @@
-//! `optimus status`
+//! `optimus status`: prints an overview of the cluster and its workloads.
 
 use optimus_common::api::v1::{ClusterStatus, Page, ReasonView, Workload, WorkloadPhase};
 
@@ -13,12 +13,12 @@ pub const EXAMPLES: &str = "Examples:
   optimus status --all            every workload, however many there are
   optimus status --json";
 
-/// Workloads shown unless all are asked for. Those in trouble come first.
+/// Maximum number of workloads shown without `--all`. Unhealthy workloads come first.
 const SHOWN_MAX: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show every workload, not only the first 100 with those in trouble before the others
+    /// Show all workloads [default: the first 100, unhealthy ones first]
     #[arg(long, short)]
     all: bool,
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     let workloads: Page<Workload> = if args.all || terminal.json {
         session.client.list("/v1/workloads", &query, what).await?
     } else {
-        // By their names `degraded` and `deploying` come before the rest.
+        // Phases sort by name, which puts `degraded` and `deploying` first.
         query.extend([("page_size", SHOWN_MAX.to_string()), ("order_by", "phase".to_owned())]);
         let mut first: Page<Workload> = session.client.get("/v1/workloads", &query, what).await?.value;
         if first.next_page_token.is_none() {
@@ -89,7 +89,7 @@ fn row(workload: &Workload, changed: String, paint: Paint) -> Vec<String> {
     ]
 }
 
-/// The code first: it is what `optimus explain` takes.
+/// Formats a reason. A problem starts with its code, which `optimus explain` accepts.
 fn why(reason: &ReasonView) -> String {
     if reason.detail.is_calm() {
         printable(&reason.message)

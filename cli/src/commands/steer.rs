@@ -1,4 +1,5 @@
-//! `optimus promote`, `pause`, `resume`, `abort`, `retry`, `rollback`: what can be asked of a deployment.
+//! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort`, `retry` and
+//! `rollback`.
 
 use optimus_common::api::v1::{ActionAnswer, SteerRequest};
 
@@ -28,7 +29,7 @@ pub const ROLLBACK: &str = "Examples:
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
     workload: String,
-    /// Why, for those who look at it later
+    /// Reason to record with the action
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
@@ -39,7 +40,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 pub struct RollbackArgs {
-    /// The release to go back to [default: the one that ran before]
+    /// Release to roll back to [default: the previous one]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u64>,
     #[command(flatten)]
@@ -52,7 +53,7 @@ impl Args {
     }
 }
 
-/// What is asked, and whether its end is worth waiting for.
+/// An action on a deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
     Approve,
@@ -102,7 +103,8 @@ async fn steer(verb: &str, args: &Args, to: Option<u64>, global: &Global, termin
         "retry" => format!("{key} is tried again"),
         _ => format!("{key} goes back"),
     };
-    // A pause has no end to wait for; a deployment that is called off, or goes back, does not end as one that succeeded.
+    // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
+    // succeeds.
     let ends_well = matches!(verb, "approve" | "promote" | "resume" | "retry")
         || answer.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
     if verb == "pause" || !ends_well {

@@ -1,4 +1,4 @@
-//! `optimus stop`
+//! `optimus stop`: stops all replicas of a workload.
 
 use optimus_common::api::v1::ActionAnswer;
 

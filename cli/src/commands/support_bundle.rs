@@ -1,4 +1,4 @@
-//! `optimus support-bundle`: what somebody needs to see who is to help, in one file that can be read before it is sent.
+//! `optimus support-bundle`: collects diagnostics into one file that the user can review before sharing it.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -17,11 +17,11 @@ pub const EXAMPLES: &str = "Examples:
   optimus support-bundle --out - | less
   optimus support-bundle --project shop      what is of one project";
 
-/// Most rows of one kind. What is cut is said.
+/// Maximum number of rows per section. A truncated list is marked as such.
 const ROWS_MAX: usize = 1000;
 const MASK: &str = "***";
 
-/// What is asked, and whether it is a list that can be narrowed to a project.
+/// Sections of the bundle: name, API path, and whether the list can be filtered by project.
 const PARTS: [(&str, &str, bool); 13] = [
     ("version", "/v1/version", false),
     ("status", "/v1/status", false),
@@ -38,12 +38,12 @@ const PARTS: [(&str, &str, bool); 13] = [
     ("events", "/v1/events", true),
 ];
 
-/// Values below these keys are the user's own, and may be secret whatever they are called.
+/// Values under these keys come from the user and may be secret, whatever their names.
 const HIDDEN: [&str; 9] = ["env", "last_lines", "line", "params", "payload", "secret_values", "source", "template", "token"];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// File to write, or `-` for standard output
+    /// Output file, or `-` for standard output
     #[arg(long, short, value_name = "FILE", default_value = "support-bundle.json")]
     out: PathBuf,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         }
         let mut part = match session.client.get::<Value>(path, &query, &format!("cannot read {name}")).await {
             Ok(answer) => answer.value,
-            // What is wrong may be this very thing.
+            // Record the error and continue: it may be the very problem under investigation.
             Err(failure) => {
                 missing.push(name);
                 let why: Vec<String> = std::iter::once(failure.what).chain(failure.why).collect();
@@ -95,7 +95,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-/// Masks what is the user's own, and who logs in with what in addresses.
+/// Masks user-supplied values and credentials in URLs.
 fn hide(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -118,7 +118,7 @@ fn hide(value: &mut Value) {
     }
 }
 
-/// `postgres://ana:secret@db/shop` without its login; unset: there is none.
+/// Masks the credentials in URLs such as `postgres://ana:secret@db/shop`. Returns `None` if there are none.
 fn without_login(text: &str) -> Option<String> {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! `optimus top`
+//! `optimus top`: shows the resource usage of replicas or nodes.
 
 use std::time::Duration;
 
@@ -16,26 +16,26 @@ pub const EXAMPLES: &str = "Examples:
   optimus top --nodes                hosts instead of copies
   optimus top -w                     again every two seconds";
 
-/// Pause between two looks with `--watch`.
+/// Refresh interval of `--watch`.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Hosts instead of copies
+    /// Show nodes instead of replicas
     #[arg(long)]
     nodes: bool,
-    /// What decides the order
+    /// Resource to sort by
     #[arg(long, value_name = "WHAT", default_value = "cpu")]
     by: By,
-    /// Only copies on this host
+    /// Show only replicas on this node
     #[arg(long, value_name = "NODE")]
     node: Option<Name>,
-    /// How many
+    /// Number of rows to show
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     number: u32,
-    /// Again every two seconds, until Ctrl-C
+    /// Refresh every two seconds until Ctrl-C
     #[arg(short, long)]
     watch: bool,
 }

@@ -1,4 +1,4 @@
-//! `optimus validate`
+//! `optimus validate`: checks a project file locally, for one environment or all.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ pub struct Args {
     /// Directory with an optimus.toml, or a project file
     #[arg(value_name = "FILE|DIR", default_value = ".")]
     path: PathBuf,
-    /// Check this environment only
+    /// Validate only this environment
     #[arg(long = "env", short = 'e', value_name = "ENV")]
     environment: Option<Name>,
 }

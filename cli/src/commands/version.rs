@@ -1,4 +1,4 @@
-//! `optimus version`
+//! `optimus version`: prints the client and server versions.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ pub const EXAMPLES: &str = "Examples:
   optimus version
   optimus version --json";
 
-/// Longest wait for the server's answer; the version of this program does not depend on it.
+/// Timeout of the server request. The client version is printed either way.
 const SERVER_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Do not ask the server
+    /// Show only the client version
     #[arg(long)]
     client: bool,
 }
@@ -45,7 +45,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-/// `1.2.3` as numbers.
+/// Parses `1.2.3` into its numeric components.
 fn numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }

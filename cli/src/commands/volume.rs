@@ -1,4 +1,4 @@
-//! `optimus volume`
+//! `optimus volume`: lists, inspects, creates and removes volumes.
 
 use std::io::BufRead;
 
@@ -24,10 +24,10 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List volumes and who holds them
+    /// List volumes and the replicas that use them
     #[command(before_help = "Examples:\n  optimus volume ls\n  optimus volume ls --orphans")]
     Ls {
-        /// Only those that nobody holds or asks for
+        /// List only volumes that no replica uses and no workload references
         #[arg(long)]
         orphans: bool,
         #[command(flatten)]
@@ -39,26 +39,26 @@ enum What {
         /// `project/env/volume`
         volume: String,
     },
-    /// Make a volume on a host: copies that ask for it run there
+    /// Create a volume on a node; replicas that use it are scheduled there
     #[command(before_help = "Examples:\n  optimus volume create shop/prod/data --node host-1")]
     Create {
         /// `project/env/volume`
         volume: String,
-        /// Name or id of the host
+        /// Name or ID of the node
         #[arg(long, value_name = "HOST")]
         node: String,
     },
-    /// Remove a volume that nobody uses; its files stay on its host
+    /// Remove an unused volume; its files stay on the node
     #[command(
         before_help = "Examples:\n  optimus volume rm shop/prod/data\n  optimus volume rm shop/prod/data --files    deletes what is in it\n  optimus volume rm shop/prod/data --yes      for scripts"
     )]
     Rm {
         /// `project/env/volume`
         volume: String,
-        /// Delete its files too
+        /// Also delete the volume's files
         #[arg(long)]
         files: bool,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
@@ -103,7 +103,7 @@ fn path(volume: &str) -> Result<String, Failure> {
     }
 }
 
-/// `3.2G of 10G`
+/// Formats the usage of a volume, such as `3.2G of 10G`.
 fn holds(volume: &Volume) -> String {
     let used = volume.used.map_or_else(|| "-".to_owned(), |used| used.human());
     match volume.size {

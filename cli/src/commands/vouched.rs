@@ -1,4 +1,4 @@
-//! Logging in as a program by the word of whoever runs it: a pipeline needs no stored key.
+//! Federated login with an OIDC token from the platform that runs the CLI, so that a CI pipeline needs no stored key.
 
 use optimus_common::secret::SecretValue;
 use serde::Deserialize;
@@ -6,12 +6,12 @@ use serde::Deserialize;
 use crate::client::cause;
 use crate::error::{Exit, Failure};
 
-/// Where GitLab, Kubernetes or a script puts it.
+/// Variable in which GitLab, Kubernetes or a script provides the token.
 const TOKEN: &str = "OPTIMUS_IDENTITY_TOKEN";
-/// Where GitHub says whom to ask for one, and with what.
+/// Variables in which GitHub Actions provides its token endpoint and the credential for it.
 const GITHUB_URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const GITHUB_TOKEN: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
-/// Longest token.
+/// Maximum length of a token.
 const TOKEN_MAX: usize = 64 << 10;
 
 #[derive(Deserialize)]
@@ -19,10 +19,10 @@ struct Given {
     value: SecretValue,
 }
 
-/// A token that says who runs us, made for `audience`.
+/// Returns the platform's identity token. A token from GitHub is requested for `audience`.
 ///
 /// # Errors
-/// When nothing here says so.
+/// Fails if the environment provides no token.
 pub async fn token(audience: &str, what: &str) -> Result<SecretValue, Failure> {
     let failed = |why: String| Failure::new(Exit::Denied, what).because(why);
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());

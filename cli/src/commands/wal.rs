@@ -1,4 +1,4 @@
-//! `optimus wal`: what databases call to hand over their log of changes.
+//! `optimus wal`: the command that a database calls to archive its WAL through the agent.
 
 use std::path::PathBuf;
 
@@ -18,10 +18,10 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Hand over one file. It ends well once the file is sealed and on the agent's disk, or not needed by any backup
+    /// Archive one WAL segment; succeeds once it is encrypted and on the agent's disk, or no backup needs it
     #[command(before_help = EXAMPLES)]
     Push {
-        /// The file, as PostgreSQL names it with %p
+        /// Path of the segment, which PostgreSQL passes as %p
         file: PathBuf,
     },
 }

@@ -1,4 +1,4 @@
-//! `optimus webhooks`
+//! `optimus webhooks`: manages webhooks that receive cluster events.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -21,7 +21,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus webhooks set pager --filter 'kind = node_down' --sign
   optimus webhooks test chat";
 
-/// Bytes of a secret that is made up here.
+/// Length in bytes of a generated signing secret.
 const SECRET_BYTES: usize = 24;
 
 #[derive(Debug, clap::Args)]
@@ -34,27 +34,27 @@ pub struct Args {
 enum What {
     /// List webhooks
     Ls,
-    /// Show one webhook, and whether it listens
+    /// Show a webhook and its delivery status
     #[command(before_help = "Examples:\n  optimus webhooks show chat")]
     Show { name: Name },
-    /// Tell a program of what happens from now on; its address is asked for, or the first line of standard input
+    /// Add or update a webhook for new events; its URL is prompted for, or read from the first line of standard input
     #[command(before_help = "Examples:\n  pass show slack-hook | optimus webhooks set chat --text")]
     Set {
         name: Name,
-        /// Send `{"text": "..."}`, as chats take it, and not whole events
+        /// Send `{"text": "..."}` messages for chat services instead of full events
         #[arg(long)]
         text: bool,
-        /// Which events, in the words of a list's filter [default: what somebody may want to look at]
+        /// Events to send, in list filter syntax [default: events that may need attention]
         #[arg(long, value_name = "FILTER")]
         filter: Option<String>,
-        /// Make a secret that signs what is sent; it is printed once, alone on standard output
+        /// Generate a secret to sign deliveries; it is shown once, as the only text on standard output
         #[arg(long)]
         sign: bool,
     },
-    /// Send something that did not happen, and say whether it was taken
+    /// Send a test event and report whether it was accepted
     #[command(before_help = "Examples:\n  optimus webhooks test chat")]
     Test { name: Name },
-    /// Tell a program nothing any more
+    /// Remove a webhook
     #[command(before_help = "Examples:\n  optimus webhooks rm chat")]
     Rm { name: Name },
 }

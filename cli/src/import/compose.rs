@@ -1,4 +1,4 @@
-//! `compose.yaml`
+//! Converts a Docker Compose file (`compose.yaml`).
 
 use std::path::Path;
 
@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use super::hosts::{self, Listening, Reached};
 use super::{Imported, Workload, name_of, scalar, set_ports, size};
 
-/// Fields that say what happens here anyway.
+/// Fields that are ignored without a warning, because Optimus needs no setting for them.
 const MEANT: [&str; 9] = ["container_name", "hostname", "expose", "stdin_open", "tty", "init", "pull_policy", "version", "name"];
-/// Why each of these is not carried over.
+/// Unsupported fields, each with the explanation to show.
 const NOT_HERE: [(&str, &str); 17] = [
     ("logging", "output is kept on the node and read with `optimus logs`; `logs.size` says how much"),
     ("privileged", "a container gets no more rights than usual"),
@@ -53,7 +53,7 @@ pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
     Ok(imported)
 }
 
-/// What of the file, and of its directory, a service may refer to.
+/// The parts of the compose file and its directory that a service can refer to.
 struct Around<'a> {
     dir: &'a Path,
     root: &'a Value,
@@ -61,24 +61,25 @@ struct Around<'a> {
     reached: Vec<Reached>,
 }
 
-/// Longest file that goes into the project.
+/// Maximum size of a file that is included in the project.
 const FILE_MAX: u64 = optimus_common::spec::TEMPLATE_MAX as u64;
 
-/// Text of a file beside the compose file, if it can be one of ours. Unset: it is none, or not there.
+/// Reads a file next to the compose file. Returns `None` if it is missing or cannot be a config file (empty, too large
+/// or not text).
 fn text_of(dir: &Path, path: &str) -> Option<String> {
     let file = dir.join(path);
     let small = std::fs::metadata(&file).is_ok_and(|meta| meta.is_file() && (1..=FILE_MAX).contains(&meta.len()));
     if small { std::fs::read_to_string(file).ok() } else { None }
 }
 
-/// A path below the compose file, as we would write it.
+/// Normalises a path inside the compose file's directory. Returns `None` for a path outside it.
 fn below(path: &str) -> Option<&str> {
     let path = path.trim_start_matches("./");
     let inside = !path.is_empty() && !path.starts_with(['/', '~']) && !path.split('/').any(|part| part == "..");
     inside.then_some(path)
 }
 
-/// Adds a file to those of a workload, under a name that is free.
+/// Adds an entry to a workload's `files` under an unused name.
 fn add_file(fields: &mut Map<String, Value>, name: &str, file: Value) {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let mut name: String = name.rsplit('/').next().unwrap_or(name).chars().map(plain).collect();
@@ -90,7 +91,7 @@ fn add_file(fields: &mut Map<String, Value>, name: &str, file: Value) {
     files[name] = file;
 }
 
-/// `<<: *defaults`
+/// Expands YAML merge keys (`<<: *defaults`).
 fn merge(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(merge),
@@ -109,7 +110,8 @@ fn merge(value: &mut Value) {
     }
 }
 
-/// `${NAME:-default}` is its default; what only the shell of whoever runs compose knows is lost.
+/// Replaces `${NAME:-default}` with its default. A variable without one is known only to the shell that ran compose,
+/// and produces a warning.
 fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, at, imported)),
@@ -125,7 +127,7 @@ fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
                 out.push_str(&rest[..start]);
                 rest = &rest[start + 1..];
                 if let Some(after) = rest.strip_prefix('$') {
-                    out.push('$'); // `$$` is the sign itself
+                    out.push('$'); // `$$` is a literal `$`
                     rest = after;
                     continue;
                 }
@@ -154,7 +156,7 @@ fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, import
     let at = |field: &str| format!("{name}.{field}");
     for (field, value) in service.iter().filter(|(_, value)| !value.is_null()) {
         match field.as_str() {
-            "image" if service.contains_key("build") => {} // only the name of what is built
+            "image" if service.contains_key("build") => {} // only names the built image
             "image" => _ = fields.insert("image".into(), value.clone()),
             "build" => build(name, value, &mut fields, imported),
             "command" => match command(value) {
@@ -231,7 +233,7 @@ fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, import
     Workload { kind: "service", name: name_of(name), fields }
 }
 
-/// The services another one depends on.
+/// Returns the service names in `depends_on`.
 fn names(depends_on: Option<&Value>) -> Vec<String> {
     match depends_on {
         Some(Value::Array(all)) => all.iter().filter_map(scalar).collect(),
@@ -240,7 +242,7 @@ fn names(depends_on: Option<&Value>) -> Vec<String> {
     }
 }
 
-/// Text, or the words of a list.
+/// Converts a command given as a string or as a list of arguments.
 fn command(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => parse_line(text).is_ok().then(|| json!(text)),
@@ -260,7 +262,7 @@ fn words(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-/// A table, or a list of `NAME=value`.
+/// Reads key-value pairs from a map or from a list of `NAME=value`.
 fn pairs(value: &Value) -> Vec<(String, String)> {
     match value {
         Value::Object(fields) => fields.iter().map(|(key, value)| (key.clone(), scalar(value).unwrap_or_default())).collect(),
@@ -298,13 +300,13 @@ fn environment(name: &str, value: &Value, around: &mut Around<'_>, fields: &mut 
         add_file(fields, "services.env", json!({ "text": format!("{}\n", lines.join("\n")), "variables": true }));
     }
     if !env.is_empty() {
-        // Those of `env_file` may be there, and give way.
+        // `environment` overrides any variables already set by `env_file`.
         let known = fields.entry("env").or_insert_with(|| json!({}));
         known.as_object_mut().into_iter().for_each(|known| known.extend(std::mem::take(&mut env)));
     }
 }
 
-/// Variables from files: what looks like a secret becomes one, and is not written down.
+/// Converts `env_file`. Variables that look like secrets become secrets, and their values are not written.
 fn env_file(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     let files = match value {
         Value::Array(all) => all.iter().collect(),
@@ -338,13 +340,13 @@ fn env_file(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<Str
     }
 }
 
-/// Names, or tables with `source` and `target`.
+/// Reads `secrets` or `configs` entries: names, or maps with `source` and `target`.
 fn sources(value: &Value) -> Vec<(String, Option<String>)> {
     let one = |item: &Value| Some((item.get("source").and_then(scalar).or_else(|| scalar(item))?, item.get("target").and_then(scalar)));
     value.as_array().into_iter().flatten().filter_map(one).collect()
 }
 
-/// Each is a file below `/run/secrets`, as it was.
+/// Converts each secret to a file under `/run/secrets`, as in compose.
 fn secrets(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (source, target) in sources(value) {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
@@ -371,7 +373,7 @@ fn configs(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<Stri
     }
 }
 
-/// A file beside the project file, as it is.
+/// Adds a file next to the project file as a config file, unchanged.
 fn file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
     if text_of(dir, path).is_some_and(|text| raw(&text) != text) {
         imported.lose(at, format!("{path} is a template here: put {{% raw %}} before and {{% endraw %}} after what is in braces"));
@@ -379,7 +381,7 @@ fn file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String,
     add_file(fields, path, json!({ "template": path, "at": target }));
 }
 
-/// Text that a template leaves as it is.
+/// Escapes text so that the template engine leaves it unchanged.
 fn raw(text: &str) -> String {
     if ["{{", "{%", "{#"].iter().any(|mark| text.contains(mark)) { format!("{{% raw %}}{text}{{% endraw %}}") } else { text.to_owned() }
 }
@@ -476,7 +478,7 @@ fn mounts(
             imported.lose(at, format!("{target} has no name, so it would be empty for each copy; give it one"));
             continue;
         }
-        // A file of the project goes with it to wherever it runs.
+        // A file inside the project becomes a config file, so that it is available on every node.
         if source.starts_with('.')
             && let Some(path) = below(&source).filter(|path| text_of(dir, path).is_some())
         {

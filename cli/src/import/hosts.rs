@@ -1,4 +1,5 @@
-//! Names of services in variables. In a network of compose they are hosts; here a template says where the service is.
+//! Rewrites service names in environment variables. Compose resolves them as host names; Optimus needs a template that
+//! inserts the service's address.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Workload, name_of, scalar};
 
-/// Where the programs of well-known images listen, by the beginning of the image's name.
+/// Default ports of well-known images, by prefix of the image name.
 const USUAL: [(&str, u16); 16] = [
     ("postg", 5432),
     ("timescale", 5432),
@@ -26,7 +27,7 @@ const USUAL: [(&str, u16); 16] = [
     ("nginx", 80),
 ];
 
-/// The ports its programs listen on inside, by service: published ones first.
+/// Container ports of each service, published ones first.
 pub(super) type Listening = BTreeMap<String, Vec<u16>>;
 
 pub(super) fn listening(services: &Map<String, Value>) -> Listening {
@@ -44,17 +45,17 @@ pub(super) fn listening(services: &Map<String, Value>) -> Listening {
     services.iter().map(|(name, service)| (name.clone(), ports(service))).collect()
 }
 
-/// A service that another one reaches.
+/// A reference from one service to another.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reached {
     pub service: String,
-    /// Port inside of it.
+    /// Container port of the referenced service.
     pub port: u16,
-    /// Who asks knows the usual port only.
+    /// The client assumes the default port, so the host port must be the same.
     pub fixed: bool,
 }
 
-/// The variables that name services as hosts, as lines of a template, taken out of `env`.
+/// Removes from `env` the variables that use services as host names, and returns them as template lines.
 pub(super) fn templated(env: &mut Map<String, Value>, own: &str, listening: &Listening, reached: &mut Vec<Reached>) -> Vec<String> {
     let mut lines = Vec::new();
     let keys: Vec<String> = env.keys().cloned().collect();
@@ -64,7 +65,7 @@ pub(super) fn templated(env: &mut Map<String, Value>, own: &str, listening: &Lis
             continue;
         }
         for (service, ports) in listening.iter().filter(|(service, _)| *service != own) {
-            // `DB_HOST=db`, and `DB_PORT` beside it.
+            // Handle `DB_HOST=db`, with an optional matching `DB_PORT`.
             let names_a_host = ["HOST", "HOSTNAME", "SERVER", "ADDR", "ADDRESS"].iter().any(|end| key.to_ascii_uppercase().ends_with(end));
             if text == *service && names_a_host {
                 let beside = key.to_ascii_uppercase().ends_with("HOST").then(|| format!("{}PORT", &key[..key.len() - 4]));
@@ -101,7 +102,8 @@ fn port_of(service: &str, port: u16, ports: &[u16]) -> String {
     }
 }
 
-/// `postgres://app@db/shop`, `db:5432`: with the service's place for its name and port.
+/// Replaces the service's name and port in text such as `postgres://app@db/shop` or `db:5432` with template
+/// placeholders.
 fn replaced(text: &str, service: &str, ports: &[u16]) -> Option<(String, u16)> {
     let mut from = 0;
     while let Some(at) = text[from..].find(service).map(|at| at + from) {
@@ -121,7 +123,7 @@ fn replaced(text: &str, service: &str, ports: &[u16]) -> Option<(String, u16)> {
     None
 }
 
-/// Services that others reach listen on a port of their node, published or not.
+/// Gives each referenced service a host port, whether or not the compose file publishes one.
 pub(super) fn open(workloads: &mut [Workload], reached: &[Reached]) {
     for Reached { service, port, fixed } in reached {
         let name = name_of(service);

@@ -1,4 +1,4 @@
-//! Files of other tools, read into a project file: what is carried over, and what is not, with the reason.
+//! Converts the files of other tools to a project file, and reports what could not be converted and why.
 
 mod compose;
 mod hosts;
@@ -15,14 +15,14 @@ use optimus_common::spec::field_names;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-/// What a file says, in our words.
+/// The result of an import: the converted workloads and the warnings.
 #[derive(Debug, Default, Serialize)]
 pub struct Imported {
     pub workloads: Vec<Workload>,
     pub lost: Vec<Lost>,
 }
 
-/// A section of the project file.
+/// One workload section of the project file.
 #[derive(Debug, Serialize)]
 pub struct Workload {
     /// `service`, `job` or `daemon`
@@ -31,20 +31,20 @@ pub struct Workload {
     pub fields: Map<String, Value>,
 }
 
-/// Something that could not be carried over, or not as it was.
+/// A setting that was dropped or changed in the conversion.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Lost {
-    /// Where it stands: `web.ports`
+    /// Location in the original file, such as `web.ports`.
     pub what: String,
     pub why: String,
 }
 
-/// Names a file may have, and who reads it.
+/// Converts the text of a file, given the directory that contains it.
 type Reader = fn(&str, &Path) -> Result<Imported, String>;
 pub const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 pub const PROCFILE: &str = "Procfile";
 
-/// Who reads a file of this name.
+/// Selects the converter for a file by its name.
 pub fn reader(path: &Path) -> Option<Reader> {
     let name = path.file_name()?.to_str()?;
     match name {
@@ -60,13 +60,13 @@ impl Imported {
         self.lost.push(Lost { what: what.into(), why: why.into() });
     }
 
-    /// The project file.
+    /// Renders the project file. `from` is the name of the original file.
     pub fn file(&self, from: &str) -> String {
         let mut text = format!("# Made of {from} by `optimus import`.\n");
         let order = field_names();
         for Workload { kind, name, fields } in &self.workloads {
             let _ = writeln!(text, "\n[{kind}.{name}]");
-            // As a person would write them: what it is first.
+            // Use the documented field order, as a hand-written file would.
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
             for (key, value) in fields {
@@ -77,12 +77,12 @@ impl Imported {
     }
 }
 
-/// A value on one line of TOML.
+/// Formats a value as inline TOML.
 fn inline(value: &Value) -> String {
     match value {
         Value::Null => "\"\"".into(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
-        Value::String(_) => value.to_string(), // what JSON escapes, TOML reads as well
+        Value::String(_) => value.to_string(), // JSON string escapes are valid in TOML
         Value::Array(items) => format!("[{}]", items.iter().map(inline).collect::<Vec<_>>().join(", ")),
         Value::Object(fields) => {
             let plain = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
@@ -93,7 +93,7 @@ fn inline(value: &Value) -> String {
     }
 }
 
-/// A name as near to the given one as ours can be.
+/// Converts text to the closest valid Optimus name.
 fn name_of(text: &str) -> String {
     let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
     let text: String = text.to_lowercase().chars().map(plain).take(NAME_MAX).collect();
@@ -101,7 +101,7 @@ fn name_of(text: &str) -> String {
     if text.is_empty() { "app".into() } else { text.to_owned() }
 }
 
-/// Text of a scalar, as it would be written.
+/// Returns the text of a string, number or boolean.
 fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -110,7 +110,7 @@ fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-/// Several ports by name, or the only one as `port`.
+/// Sets `port` for a single port, or the `ports` table for several.
 fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Value)>) {
     match ports.as_slice() {
         [] => {}
@@ -123,7 +123,7 @@ fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Value)>) {
     }
 }
 
-/// `512m`, `1.5g`, `256MiB`, a number of bytes: as ours.
+/// Converts a size such as `512m`, `1.5g`, `256MiB` or a byte count to project file syntax.
 fn size(text: &str) -> Option<Value> {
     let text = text.trim().to_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

@@ -1,4 +1,4 @@
-//! A job file of Nomad. Each task becomes a workload of its own.
+//! Converts a Nomad job file. Each task becomes a separate workload.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Imported, Workload, name_of, scalar, set_ports};
 
-/// Why each of these blocks of a task or group is not carried over.
+/// Unsupported blocks of a task or group, each with the explanation to show.
 const NOT_HERE: [(&str, &str); 14] = [
     ("template", "write the file into `files`; `optimus explain files` says what a template sees"),
     ("vault", "secrets are set with `optimus secret set NAME` and named in `secrets`"),
@@ -24,10 +24,10 @@ const NOT_HERE: [(&str, &str); 14] = [
     ("affinity", "write `affinity = [\"+50 label.NAME = VALUE\"]`"),
     ("migrate", "copies move as `update` says"),
 ];
-/// Blocks whose meaning is the same here without being written.
+/// Blocks that are ignored without a warning, because Optimus needs no setting for them.
 const MEANT: [&str; 10] =
     ["datacenters", "region", "namespace", "restart", "reschedule", "ephemeral_disk", "meta", "service", "leader", "priority"];
-/// Nomad counts megahertz; a core of a usual server has about so many.
+/// Nomad measures CPU in MHz. This is the approximate speed of one typical server core.
 const MHZ_OF_A_CORE: f64 = 2500.0;
 
 pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
@@ -62,7 +62,7 @@ pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
     Ok(imported)
 }
 
-/// Values by `var.NAME` and `local.NAME`, as far as the file has them.
+/// Collects the values of `var.NAME` and `local.NAME` that the file defines.
 fn known(root: &Value, imported: &mut Imported) -> BTreeMap<String, Value> {
     let default = |(name, said): (&String, &Value)| Some((format!("var.{name}"), said.get("default")?.clone()));
     let mut known: BTreeMap<String, Value> = blocks(root, "variable").into_iter().filter_map(default).collect();
@@ -72,7 +72,7 @@ fn known(root: &Value, imported: &mut Imported) -> BTreeMap<String, Value> {
     known
 }
 
-/// Puts them where they are named. What only Nomad knows when it runs something stays.
+/// Substitutes variables throughout `value`. Nomad's runtime variables are left in place.
 fn fill(value: &mut Value, known: &BTreeMap<String, Value>, imported: &mut Imported) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| fill(item, known, imported)),
@@ -103,12 +103,12 @@ fn filled(text: &str, known: &BTreeMap<String, Value>, imported: &mut Imported) 
     out + rest
 }
 
-/// Labelled blocks: `group "web" { ... }`.
+/// Returns the labelled blocks of one kind, such as `group "web" { ... }`.
 fn blocks<'v>(value: &'v Value, kind: &str) -> Vec<(&'v String, &'v Value)> {
     value.get(kind).and_then(Value::as_object).into_iter().flatten().collect()
 }
 
-/// A block that may stand once or several times.
+/// Returns all occurrences of a block that can appear once or several times.
 fn several<'v>(value: &'v Value, kind: &str) -> Vec<&'v Value> {
     match value.get(kind) {
         Some(Value::Array(all)) => all.iter().collect(),
@@ -169,7 +169,7 @@ fn one(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imp
     let (first, alone) = (ports.first().map(|(name, _)| name.clone()), ports.len() == 1);
     let mut container = Map::new();
     if !inner.is_empty() {
-        // The only port is called http here.
+        // Optimus names a single port `http`.
         let named = inner.into_iter().map(|(name, port)| (if alone { "http".to_owned() } else { name }, port));
         container.insert("ports".into(), Value::Object(named.collect()));
     }

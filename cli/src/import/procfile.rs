@@ -1,4 +1,5 @@
-//! A Procfile: the project file that `optimus init` writes for its directory, as the commands need more than the Procfile says.
+//! Converts a Procfile. Its commands need more than it states, so this uses the project file that `optimus init` would
+//! write for the directory.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::{Imported, Workload};
 
-/// What the only process is called.
+/// Workload name for a project with a single process.
 const ALONE: &str = "web";
 
 pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {

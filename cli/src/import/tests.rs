@@ -1,4 +1,5 @@
-//! Every file of `tests/import/` and what becomes of it, also what does not. `UPDATE_EXPECT=1` rewrites the answers: read them.
+//! Golden tests: converts every file in `tests/import/` and compares the result and warnings. `UPDATE_EXPECT=1`
+//! rewrites the expected output; review the changes.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;

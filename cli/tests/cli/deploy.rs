@@ -1,4 +1,4 @@
-//! Deploying and waiting.
+//! Tests of `optimus deploy` and of waiting for deployments.
 
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ fn world(fake: &Fake) -> World {
     world
 }
 
-/// An API whose deployment of `shop/dev/web` is as `now` says at each look (counted from 0).
+/// Starts an API whose deployment of `shop/dev/web` is `now(n)` at the `n`th poll, counted from 0.
 fn api(
     now: impl Fn(usize) -> Deployment + Send + Sync + 'static,
     copies: impl Fn(usize) -> Vec<Allocation> + Send + Sync + 'static,
@@ -96,7 +96,7 @@ fn a_deploy_waits_and_prints_the_endpoints() {
         "{}",
         ran.err
     );
-    // Timestamped lines, nothing redrawn.
+    // Output is timestamped lines, with nothing redrawn.
     assert!(!ran.err.contains('\x1b') && !ran.err.contains('\r'), "{:?}", ran.err);
     let post = &fake.seen_of("POST", "/v1/deploy")[0];
     assert_eq!(post.body["project"], "shop");
@@ -147,7 +147,7 @@ fn a_failed_first_deployment_is_told_in_full() {
 
 #[test]
 fn a_rolled_back_deployment_is_exit_code_6_with_the_lines_of_the_failed_copy() {
-    // The failed copy is seen while it runs, and gone at the end.
+    // The failed replica is visible during the rollout and gone at the end.
     let fake = api(
         |look| match look {
             0 => failed(DeploymentPhase::RollingBack, Some(1)),
@@ -162,7 +162,7 @@ fn a_rolled_back_deployment_is_exit_code_6_with_the_lines_of_the_failed_copy() {
     let ran = world(&fake).run(&["deploy"]).expect(6);
     assert!(ran.err.contains("failed and was rolled back to release 1"), "{}", ran.err);
     assert!(!ran.err.contains("line 9\n") && ran.err.contains("web-0 | line 10\n") && ran.err.contains("web-0 | line 29\n"), "{}", ran.err);
-    // Its name belongs to the old release's copy again.
+    // The name refers to the old release's replica again, so no logs are fetched.
     assert!(!fake.seen().iter().any(|seen| seen.path().ends_with("/logs")));
 }
 
@@ -361,7 +361,7 @@ fn a_dockerfile_counts_only_where_containers_run() {
         let world = World::with(&fake);
         world.write("work/Dockerfile", "FROM node:22\nEXPOSE 80\n");
         world.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
-        // Without a file, and with one that leaves it to what is found.
+        // Test both without a project file and with one that leaves the build to detection.
         for file in [None, Some("name = \"work\"\nbuild = \"auto\"\nrun = \"node server.js\"\nport = \"auto\"\n")] {
             if let Some(text) = file {
                 world.write("work/optimus.toml", text);

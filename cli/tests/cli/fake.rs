@@ -1,4 +1,4 @@
-//! A scripted API behind real TLS: answers what a test says, and remembers what it was asked.
+//! A scripted API server over real TLS. It responds as the test specifies and records the requests.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Token the fake expects in every request.
+/// Token that the fake server expects in every request.
 pub const TOKEN: &str = "secret-token";
 
 #[derive(Debug, Clone)]
@@ -38,9 +38,9 @@ impl Seen {
 pub struct Reply {
     status: u16,
     headers: Vec<(&'static str, String)>,
-    /// Sent one after the other.
+    /// Chunks of the body, sent in order.
     pieces: Vec<String>,
-    /// Leaves the answer open after the last piece.
+    /// Keeps the response open after the last chunk.
     hang: bool,
     delay: Duration,
 }
@@ -69,7 +69,7 @@ impl Reply {
         Reply { status, ..Reply::json(body) }
     }
 
-    /// Another body.
+    /// Replaces the body.
     pub fn with(mut self, body: Value) -> Self {
         self.pieces = vec![body.to_string()];
         self
@@ -97,7 +97,7 @@ pub struct Fake {
     pub address: SocketAddr,
     pub ca_pem: String,
     seen: Arc<Mutex<Vec<Seen>>>,
-    // Dropped last: ends the server.
+    // Dropped last, which stops the server.
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -136,7 +136,7 @@ impl Fake {
         self.seen.lock().unwrap().clone()
     }
 
-    /// Requests of one method and path, without the query.
+    /// Returns the requests with this method and path, ignoring the query.
     pub fn seen_of(&self, method: &str, path: &str) -> Vec<Seen> {
         self.seen().into_iter().filter(|seen| seen.method == method && seen.path() == path).collect()
     }
@@ -171,7 +171,7 @@ async fn answer(script: Arc<Script>, all: Arc<Mutex<Vec<Seen>>>, request: Reques
         headers: parts.headers,
         body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
     };
-    // What is deployed from a directory is there already: most tests are not about uploads.
+    // Report every artifact as already stored, since most tests are not about uploads.
     if let Some(digest) = seen.path().strip_prefix("/v1/artifacts/") {
         let artifact = serde_json::json!({"digest": digest, "received": 1, "size": 1, "holders": [1], "holders_needed": 1, "stored": true});
         return Response::new(Body::from(artifact.to_string()));

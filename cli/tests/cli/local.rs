@@ -1,4 +1,4 @@
-//! What needs no server: help, completion, files, the command line itself.
+//! Tests of commands that need no server: help, completion, project files and argument parsing.
 
 use std::time::Instant;
 
@@ -135,7 +135,7 @@ fn completion_is_made_for_each_shell() {
 #[test]
 fn help_and_completion_ask_no_server() {
     let world = World::new();
-    // Nobody answers there: a request would fail or wait.
+    // Nothing listens at this address, so a request would fail or hang.
     world.context("gone", "https://127.0.0.1:1", "not a certificate", "t");
     let started = Instant::now();
     world.run(&["help", "deploy"]).expect(0);
@@ -162,7 +162,7 @@ fn fields_are_explained_without_a_server() {
     let ran = world.run(&["explain", "memory"]).expect(0);
     assert!(ran.out.to_lowercase().contains("memory"), "{}", ran.out);
     assert_eq!(world.run(&["explain", "memory", "--json"]).expect(0).json()["field"], "memory");
-    // A word that is nothing known, without a server to ask.
+    // An unknown word, with no server to query.
     let ran = world.run(&["explain", "memroy"]).expect(4);
     assert!(ran.err.contains("`memory`"), "{}", ran.err);
 }
@@ -181,7 +181,7 @@ fn init_writes_a_valid_file_once() {
 fn init_writes_down_the_project_that_is_there() {
     let world = World::new();
     world.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
-    // Without a file the directory stands for itself.
+    // Without a project file, the directory is detected.
     let ran = world.run(&["validate"]).expect(0);
     assert!(ran.out.contains("node server.js"), "{ran:?}");
     let ran = world.run(&["init", "--explain"]).expect(0);
@@ -192,7 +192,7 @@ fn init_writes_down_the_project_that_is_there() {
     assert!(std::fs::read_to_string(world.dir.path().join("work/optimus.toml")).unwrap().contains("run = \"node server.js\""));
     world.run(&["validate"]).expect(0);
 
-    // A mistake is told, not guessed around.
+    // A misspelled file name is reported instead of guessed at.
     world.write("work/other/requirments.txt", "flask\n");
     let ran = world.run(&["init", "other"]).expect(2);
     assert!(ran.err.contains("mv requirments.txt requirements.txt") && ran.err.contains("--template"), "{ran:?}");

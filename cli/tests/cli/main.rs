@@ -1,4 +1,4 @@
-//! The verbs against a scripted API: output, exit codes, errors, retries.
+//! Tests of CLI commands against a scripted API: output, exit codes, errors and retries.
 #![allow(clippy::unwrap_used)]
 
 mod deploy;

@@ -1,4 +1,4 @@
-//! Jobs, drains and rebalancing.
+//! Tests of jobs, drains, backup operations and rebalancing.
 
 use serde_json::{Value, json};
 

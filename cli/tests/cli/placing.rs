@@ -1,4 +1,4 @@
-//! Quotas, pools, volumes and what a node holds.
+//! Tests of quotas, pools, volumes and node resources.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! `optimus cluster rotate-ca`: begins, follows, takes back, and keeps the CAs it hears of.
+//! Tests of `optimus cluster rotate-ca`: starting, watching and aborting a rotation, and storing the new CAs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -27,7 +27,7 @@ fn view(ca: u32, rotation: Option<&str>, ca_pem: &str) -> ClusterView {
     ClusterView { cluster, leader: Some(1), term: 1, last_log: 1, version: 3, servers: vec![], ca, ca_pem, rotation, warnings: vec![] }
 }
 
-/// A cluster that shows these views one after the other.
+/// Starts a fake cluster that returns these views in order.
 fn cluster(views: Vec<ClusterView>) -> Fake {
     let looks = AtomicUsize::new(0);
     Fake::start(move |seen| match (seen.method.as_str(), seen.path()) {

@@ -1,4 +1,4 @@
-//! Logs and events: streams, merging, taking up again.
+//! Tests of log and event streams: merging and resuming.
 
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,7 +38,7 @@ fn workloads(names: &[&str]) -> Reply {
     Reply::json(page(names.iter().map(|name| workload(&format!("shop/dev/{name}"))).collect()))
 }
 
-/// Kills the process when the test is over, however it ends.
+/// Kills the process when the test ends, whether it passes or fails.
 struct Running(std::process::Child);
 
 impl Drop for Running {
@@ -111,7 +111,7 @@ fn following_takes_up_a_broken_stream_where_it_ended() {
 }
 
 pub fn interrupt(child: &std::process::Child) {
-    // SAFETY: a signal to a process of ours that has not been waited for.
+    // SAFETY: signals our own child process, which has not been reaped.
     let sent = unsafe { libc::kill(i32::try_from(child.id()).unwrap(), libc::SIGINT) };
     assert_eq!(sent, 0);
 }

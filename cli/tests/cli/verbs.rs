@@ -1,4 +1,4 @@
-//! Verbs that ask once and show the answer.
+//! Tests of commands that send a request and print the response.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -31,7 +31,7 @@ fn not_found(seen: &Seen) -> Reply {
     Reply::problem(404, "OPT-1104", &format!("no route {} {}", seen.method, seen.target))
 }
 
-/// An API with two projects, one of them called `web` twice.
+/// An API with three workloads, including a `web` in two environments.
 fn shop(seen: &Seen) -> Reply {
     let all = [workload("shop/dev/web"), workload("shop/prod/web"), workload("shop/prod/api")];
     match seen.path() {
@@ -82,7 +82,7 @@ fn thousands_of_workloads_are_not_all_asked_for() {
     let asked = fake.seen_of("GET", "/v1/workloads");
     assert!(asked.len() == 1 && asked[0].target.contains("page_size=100&order_by=phase"), "{asked:?}");
     assert!(world.run(&["status", "--all"]).expect(0).err.is_empty());
-    // A name is looked up, not looked for.
+    // A name is resolved with a server-side filter, not by listing everything.
     world.run(&["restart", "api"]).expect(0);
     let asked = fake.seen_of("GET", "/v1/workloads").pop().unwrap().target;
     assert!(asked.contains("filter=workload+%3D+%22api%22") && asked.contains("fields="), "{asked}");
@@ -179,7 +179,7 @@ fn scale_sends_the_number_and_waits_for_the_copies() {
     let fake = Fake::start(|seen| match (seen.method.as_str(), seen.path()) {
         ("POST", "/v1/projects/shop/envs/prod/workloads/api:scale") => Reply::json(action(true)),
         ("GET", "/v1/projects/shop/envs/prod/workloads/api/allocations") => {
-            // The second copy is ready at the third look.
+            // The second replica becomes ready at the third poll.
             let ready = LOOKS.fetch_add(1, Ordering::SeqCst) >= 2;
             Reply::json(page(vec![copy("shop/prod/api", 0, Phase::Running, true), copy("shop/prod/api", 1, Phase::Running, ready)]))
         }
@@ -386,7 +386,7 @@ fn a_wrong_token_is_exit_code_4() {
 
 #[test]
 fn nobody_there_is_exit_code_8() {
-    // A port that was free a moment ago may be somebody's by now; at this one nobody listens.
+    // A port that was free a moment ago may be taken by now, but nothing listens on port 1.
     let address = "127.0.0.1:1";
     let fake = Fake::start(shop);
     let world = World::new();
@@ -414,7 +414,7 @@ fn the_environment_can_say_it_all() {
     let ca = world.write("ca.pem", &fake.ca_pem);
     let mut command = world.command(&["status"]);
     command.env("OPTIMUS_URL", fake.url()).env("OPTIMUS_TOKEN", TOKEN).env("OPTIMUS_CA_FILE", &ca);
-    // A proxy of the environment is not used.
+    // A proxy from the environment is ignored.
     command.env("HTTPS_PROXY", "http://127.0.0.1:1");
     finish(command).expect(0);
     let ran = world.command(&["status", "--context", "none"]).env("OPTIMUS_URL", fake.url()).output().unwrap();
@@ -453,7 +453,7 @@ fn retries_end() {
     let fake = Fake::start(|_| Reply::problem(503, "OPT-1110", "no leader").header("retry-after", 0));
     World::with(&fake).run(&["jobs"]).expect(8);
     assert_eq!(fake.seen().len(), 6);
-    // Without Retry-After a refusal is final.
+    // Without Retry-After, an error is final.
     let fake = Fake::start(|_| Reply::problem(503, "OPT-1110", "no leader"));
     World::with(&fake).run(&["jobs"]).expect(8);
     assert_eq!(fake.seen().len(), 1);
@@ -469,9 +469,9 @@ fn without_a_leader_looking_shows_what_the_server_knows() {
     let ran = world.run(&["status"]).expect(0);
     assert!(ran.out.contains("shop/dev/web"), "{}", ran.out);
     assert!(ran.err.contains("no server leads") && ran.err.contains("12s old") && ran.err.contains("optimus cluster"), "{}", ran.err);
-    // What would change something is not tried on a state of before.
+    // Commands that change something do not use stale state.
     world.run(&["restart", "api"]).expect(8);
-    // Another refusal is told, not hidden behind an old state.
+    // Other errors are reported, not masked by a stale read.
     let fake = Fake::start(|_| Reply::problem(403, "OPT-1102", "forbidden"));
     World::with(&fake).run(&["status"]).expect(4);
     assert_eq!(fake.seen().len(), 1);

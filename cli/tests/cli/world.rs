@@ -1,4 +1,4 @@
-//! Running the binary in a place of its own, and objects of the API to answer with.
+//! Test harness: runs the binary in an isolated directory, and builds API objects for responses.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -17,14 +17,15 @@ use uuid::Uuid;
 
 use crate::fake::{Fake, TOKEN};
 
-/// No verb here takes longer, unless it hangs.
+/// Time limit of a command; only a hang takes longer.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-/// A home and a folder to run in.
+/// A temporary home and working directory.
 pub struct World {
     pub dir: tempfile::TempDir,
 }
 
+/// Exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     pub code: i32,
@@ -48,7 +49,7 @@ impl World {
         World { dir: tempfile::tempdir().unwrap() }
     }
 
-    /// With a context for `fake`.
+    /// Creates an environment with a context for `fake`.
     pub fn with(fake: &Fake) -> Self {
         let world = World::new();
         world.context("fake", &fake.url(), &fake.ca_pem, TOKEN);
@@ -87,7 +88,7 @@ impl World {
         finish(self.command(args))
     }
 
-    /// With stdin, stdout and stderr on a terminal; `typed` is on its keyboard.
+    /// Runs with stdin, stdout and stderr on a pseudo-terminal, with `typed` as the input.
     pub fn run_on_a_terminal(&self, args: &[&str], typed: &str) -> Ran {
         let (mut near, far) = terminal();
         near.write_all(typed.as_bytes()).unwrap();
@@ -97,7 +98,7 @@ impl World {
         let mut child = command.spawn().unwrap();
         drop(command);
         drop(far);
-        // Ends with an error once the last writer is gone.
+        // The read fails once the last writer has closed.
         let reader = std::thread::spawn(move || {
             let (mut all, mut piece) = (Vec::new(), [0; 4096]);
             while let Ok(n @ 1..) = near.read(&mut piece) {
@@ -138,14 +139,14 @@ pub fn wait(child: &mut std::process::Child) -> i32 {
     }
 }
 
-/// A pair of terminal ends: ours, and the one of the process.
+/// Opens a pseudo-terminal and returns our end and the child's end.
 fn terminal() -> (std::fs::File, OwnedFd) {
     let (mut near, mut far) = (0, 0);
     let size = libc::winsize { ws_row: 40, ws_col: 160, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: both pointers are to live integers, the size is copied, name and termios may be null.
+    // SAFETY: both pointers refer to live integers, the size is copied, and name and termios may be null.
     let opened = unsafe { libc::openpty(&mut near, &mut far, std::ptr::null_mut(), std::ptr::null(), &size) };
     assert_eq!(opened, 0, "openpty failed");
-    // SAFETY: openpty gave us both, and nothing else owns them.
+    // SAFETY: openpty returned both descriptors, and nothing else owns them.
     let (near, far) = unsafe { (OwnedFd::from_raw_fd(near), OwnedFd::from_raw_fd(far)) };
     (std::fs::File::from(near), far)
 }
@@ -163,7 +164,7 @@ pub fn id(n: u128) -> Uuid {
     Uuid::from_u128(n)
 }
 
-/// A spec as the server holds it.
+/// Returns a spec as the server stores it.
 pub fn spec_json() -> Value {
     json!({
         "kind": "service", "driver": "process", "run": {"argv": ["python3", "app.py"]}, "copies": 2, "ports": [{"name": "http"}],

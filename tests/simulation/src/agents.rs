@@ -1,8 +1,9 @@
-//! Simulated hosts: the agent's real decisions (its allocation machine and its diff of wanted and held) over processes
-//! that are nothing but timers.
+//! Simulated hosts. They run the agent's real logic (the allocation state machine and the diff of desired against held
+//! allocations) over processes that are only timers.
 //!
-//! An agent is connected to any server, and goes to another when that one sends it away or does not answer. Who hears which node is
-//! the real lease book's matter (`gateway/leases`); what the gateway does around it with QUIC is done here without.
+//! An agent connects to any server, and switches to another when that one rejects it or does not respond. Node liveness
+//! is tracked by the real lease code (`gateway/leases`). The gateway's session handling around it is reimplemented here
+//! without QUIC.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,13 +33,15 @@ use crate::invariants::Event;
 use crate::server::{Process, Server};
 use crate::world::World;
 
-/// Longest an agent waits for the answer of a server that it calls for the first time.
+/// Response timeout for the first call to a server.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The same for one that it is connected to. QUIC sends again what is lost, so it is given up only after some silence.
+/// Response timeout on an established connection. QUIC retransmits lost packets, so the connection is dropped only
+/// after several timeouts in a row.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 const UNANSWERED_MAX: u32 = 2;
 
-/// Asks a server's process something over the network. `None`: no answer came, whatever became of the question.
+/// Runs a request on a server's process over the simulated network. `None` means that no response arrived; the request
+/// may still have taken effect.
 pub async fn ask<T, F>(world: &Arc<World>, server: &Arc<Server>, patience: Duration, question: impl FnOnce(Process) -> F) -> Option<T>
 where
     T: Send + 'static,
@@ -65,7 +68,7 @@ where
     timeout(patience, work).await.ok().flatten()
 }
 
-/// The line between an agent and a server, until one of them hangs up.
+/// The connection between an agent and a server, open until either side closes it.
 #[derive(Clone, Default)]
 pub struct Link(Arc<AtomicBool>);
 
@@ -81,8 +84,8 @@ impl Line for Link {
     }
 }
 
-/// What `gateway/session.rs` does when it hears an agent: one that calls for the first time is brought up, and has a session from then
-/// on. `None`: it is sent away.
+/// Mirrors how `gateway/session.rs` handles a message from an agent. On first contact, the node is marked up and gets a
+/// session. `None` means that the agent is rejected.
 async fn hear(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
     let Process { store, leases, hooks, .. } = process;
     let clock = &store.env.clock;
@@ -98,7 +101,7 @@ async fn hear(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
     if !is_up {
         store.propose(host.comes_up()).await.ok()?;
         if link.is_closed() {
-            return None; // it did not wait
+            return None; // the agent gave up waiting
         }
     }
     let now = clock.monotonic();
@@ -108,7 +111,7 @@ async fn hear(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
     Some(())
 }
 
-/// What `gateway/session.rs` does at each heartbeat, to the end of the session.
+/// Mirrors the heartbeat loop of `gateway/session.rs`, until the session ends.
 async fn attend(process: Process, host: Arc<Host>, session: Session<Link>) {
     let Process { store, leases, .. } = &process;
     let clock = &store.env.clock;
@@ -121,7 +124,7 @@ async fn attend(process: Process, host: Arc<Host>, session: Session<Link>) {
         }
         let is_up = store.state().nodes.get(&host.node).is_some_and(|node| node.up);
         if !is_up {
-            // Declared down just as it came back.
+            // The node was declared down just as it reconnected.
             let _ = timeout(HEARTBEAT, store.propose(host.comes_up())).await;
         }
     }
@@ -141,7 +144,7 @@ pub struct Host {
 struct Inner {
     rng: Rng,
     copies: BTreeMap<AllocId, Copy>,
-    /// Generation of the desired set held.
+    /// Generation of the current desired set.
     generation: u64,
     specs: Specs,
     gone: Vec<AllocId>,
@@ -149,12 +152,12 @@ struct Inner {
     connected: Option<Connected>,
 }
 
-/// The specs of the copies in the desired set, as they were sent and as they read.
+/// Cache of the specs in the desired set, both encoded and decoded.
 #[derive(Default)]
 struct Specs(BTreeMap<AllocId, (Blob, WorkloadSpec)>);
 
 impl Specs {
-    /// The spec of a copy. It is sent again and again, and read when it is another.
+    /// Returns the spec of an allocation. Specs are resent constantly, so one is decoded only when it changes.
     fn read(&mut self, alloc: &DesiredAlloc) -> Option<&WorkloadSpec> {
         if self.0.get(&alloc.id).is_none_or(|(sent, _)| *sent != alloc.spec) {
             self.0.remove(&alloc.id);
@@ -164,28 +167,29 @@ impl Specs {
     }
 }
 
-/// The server an agent is connected to.
+/// An agent's current server connection.
 #[derive(Clone)]
 struct Connected {
     server: u64,
     link: Link,
-    /// Questions in a row that it left so.
+    /// Consecutive requests without a response.
     unanswered: u32,
 }
 
+/// An allocation on a simulated host.
 struct Copy {
     machine: Machine,
     policy: Policy,
     ports: Vec<u16>,
     stopping: bool,
     attempt: u32,
-    /// The attempt whose process runs.
+    /// The attempt whose process is running.
     runs: Option<u32>,
     due: Vec<(Duration, Happened)>,
-    /// The limits in force, and those that are wanted.
+    /// The applied limits and the desired limits.
     limits: (Resources, Resources),
     status: AllocStatus,
-    /// Sequence the control plane has.
+    /// Newest status sequence number that the control plane has acknowledged.
     told: u64,
 }
 
@@ -204,7 +208,7 @@ impl Host {
             cpu: Millicores(4000),
             memory: Bytes(2 << 30),
             drivers: vec!["process".into()],
-            ports: (20_000, 20_011), // few, so that they are given again soon
+            ports: (20_000, 20_011), // a small range, so that ports are reused quickly
             address: "127.0.0.1".into(),
             ..NodeFacts::default()
         }
@@ -218,12 +222,12 @@ impl Host {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Cuts the agent off from all servers, or lets it back.
+    /// Disconnects the agent from all servers, or reconnects it.
     pub fn cut_off(&self, cut: bool) {
         self.lock().cut_off = cut;
     }
 
-    /// Processes that run, and whether everything the control plane should know it was told.
+    /// Returns the allocations whose process is running.
     pub fn running(&self) -> Vec<AllocId> {
         self.lock().copies.iter().filter(|(_, c)| c.runs.is_some()).map(|(id, _)| *id).collect()
     }
@@ -232,7 +236,7 @@ impl Host {
         Now { wall: self.clock.now(), mono: self.clock.monotonic() }
     }
 
-    /// The machine loses power and is back at once: every process is gone, the agent starts what it should hold.
+    /// Simulates an instant power cycle: all processes die, and the agent restarts its allocations.
     pub fn power_cycle(&self, world: &World) {
         let now = self.time();
         let mut inner = self.lock();
@@ -254,13 +258,13 @@ impl Host {
         }
     }
 
-    /// Lets due things happen to every copy.
+    /// Delivers the events that are due to every allocation.
     fn turn(&self, world: &World) {
         let now = self.time();
         let mut inner = self.lock();
         let Inner { copies, rng, .. } = &mut *inner;
         let calm = world.is_calm();
-        // Ends first: a process that ends in the same moment as another begins has left its port.
+        // Deliver exits first, so that a process has released its port when another starts at the same instant.
         for ends in [true, false] {
             for (id, copy) in copies.iter_mut() {
                 let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut copy.due)
@@ -289,7 +293,7 @@ impl Host {
                     }
                     copy.happen(event, now, rng, calm);
                 }
-                // A kernel that cannot give the limits now can later.
+                // The kernel may reject new limits now and accept them later.
                 if !ends && copy.limits.0 != copy.limits.1 && (calm || rng.chance(20.0)) {
                     copy.limits.0 = copy.limits.1;
                     copy.say_state(now);
@@ -301,7 +305,7 @@ impl Host {
         }
     }
 
-    /// Takes a desired set over, unless it is older than the one held.
+    /// Applies a desired set, unless it is older than the current one.
     fn desire(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
         let now = self.time();
         let mut inner = self.lock();
@@ -375,7 +379,7 @@ impl Host {
         inner.gone.retain(|id| !gone.contains(id));
     }
 
-    /// The agent's life.
+    /// The agent's main loop.
     pub async fn live(self: Arc<Self>, world: Arc<World>) {
         while !world.is_done() {
             let (pause, cut_off) = {
@@ -390,7 +394,7 @@ impl Host {
         }
     }
 
-    /// Takes the desired set of the server it is connected to, and tells it what is new.
+    /// Fetches the desired set from the connected server and reports status changes to it.
     async fn talk(self: &Arc<Self>, world: &Arc<World>) {
         let servers = world.servers();
         let held = self.lock().connected.clone();
@@ -406,7 +410,7 @@ impl Host {
             hear(&process, &host, &line).await?;
             seen.heard(id, host.node);
             let state = process.store.state();
-            // No server has a root key here, and what should be sealed is text.
+            // Simulated servers have no root key, so "sealed" values are plain text.
             let open =
                 |_: &SecretKey, version: &SecretVersion| SecretValue::new(String::from_utf8_lossy(&version.sealed).into_owned()).ok();
             Some((state.index, desired_for(&state, desired_allocs(&state, host.node), &open)?))
@@ -425,7 +429,8 @@ impl Host {
         self.report(world, &server).await;
     }
 
-    /// Tells what is new. Without an answer soon it tells it again, as it has to be heard meanwhile.
+    /// Reports status changes. The timeout is short, because heartbeats must continue; an unacknowledged report is sent
+    /// again.
     async fn report(self: &Arc<Self>, world: &Arc<World>, server: &Arc<Server>) {
         let confused = !world.is_calm() && self.lock().rng.chance(0.5);
         let (statuses, gone) = self.news();
@@ -435,7 +440,7 @@ impl Host {
         let (node, report, ended) = (self.node, statuses.clone(), gone.clone());
         let told = ask(world, server, HEARTBEAT, move |process| async move {
             let (store, state) = (&process.store, process.store.state());
-            // A cloned or confused machine speaks of copies that are not its own.
+            // A cloned or confused machine reports on allocations that are not its own.
             if let Some(other) = state.allocs.values().find(|a| a.node != node && !a.has_ended()).filter(|_| confused) {
                 let seq = other.status.as_ref().map_or(1, |s| s.seq + 1);
                 let foreign = AllocStatus { seq, phase: Phase::Failed, ..AllocStatus::unknown(other.id) };
@@ -451,9 +456,9 @@ impl Host {
 }
 
 impl Copy {
-    /// Feeds an event to the real machine and lets the simulated host do what it says.
+    /// Feeds an event to the real state machine and simulates the actions it returns.
     fn happen(&mut self, event: Happened, now: Now, rng: &mut Rng, calm: bool) {
-        // An event of a run that the machine has given up does not fit; the agent's worker drops it as well.
+        // The state machine rejects events from a run it has abandoned. The agent's worker drops them too.
         let Ok(actions) = self.machine.on(event, now) else { return };
         for action in actions {
             let jitter = 0.5;
@@ -486,7 +491,7 @@ impl Copy {
         self.say_state(now);
     }
 
-    /// Takes what is new into the status that the control plane is told.
+    /// Updates the status that is reported to the control plane, if it has changed.
     fn say_state(&mut self, now: Now) {
         let (phase, reason) = describe(self.machine.state(), None);
         let ready = matches!(self.machine.state(), CopyState::Running { .. });

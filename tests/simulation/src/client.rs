@@ -1,4 +1,4 @@
-//! Clients: people and scripts that deploy, scale, restart and read through any server, and retry under one request id.
+//! Simulated clients that deploy, scale, restart and read through any server, and retry with the same request ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,39 +19,39 @@ use crate::invariants::Event;
 use crate::server::facts;
 use crate::world::{World, part};
 
-/// Workloads with copies.
+/// Workloads that run replicas.
 pub const WORKLOADS: [&str; 3] = ["api", "db", "web"];
-/// Workloads without copies: registers, whose value is a word in the environment of their release.
+/// Workloads without replicas, used as registers. The value is an environment variable of the newest release.
 pub const REGISTERS: [&str; 3] = ["reg-a", "reg-b", "reg-c"];
-/// Copies each workload starts with.
+/// Initial number of replicas per workload.
 pub const COPIES: u32 = 2;
-/// The token by which servers join.
+/// Join token for servers.
 pub const SERVER_TOKEN: TokenId = TokenId(uuid::Uuid::from_u128(3));
-/// Where a release keeps its value.
+/// Environment variable in which a release stores its register value.
 const VALUE: &str = "VALUE";
-/// Longest a client tries one request.
+/// Total time a client retries one request.
 pub const PATIENCE: Duration = Duration::from_secs(8);
-/// Longest it waits for one answer.
+/// Timeout of a single attempt.
 const ONE_TRY: Duration = Duration::from_millis(2500);
 
-/// The full name of a workload of the simulator.
+/// Returns the key of a simulated workload.
 pub fn key(workload: &str) -> WorkloadKey {
     let name = |text: &str| Name::new(text).expect("the simulator's names are DNS labels");
     WorkloadKey { project: name("sim"), environment: name("dev"), workload: name(workload) }
 }
 
-/// The name of the secret that a workload has.
+/// Returns the name of a workload's secret.
 fn secret_of(workload: &str) -> String {
     format!("KEY_OF_{workload}")
 }
 
-/// Whether the cluster tells who asked for what, as far as this state knows.
+/// Returns whether the cluster version in `state` supports the audit log.
 pub fn tells(state: &State) -> bool {
     state.cluster.as_ref().is_some_and(|c| c.version >= ACTED_SINCE)
 }
 
-/// A spec that says `value`. Registers have no copies; `db` has a fixed port, so that its old copy stops first; of `web` none
-/// may be missing.
+/// Builds a spec that carries `value`. Registers have no replicas. `db` has a fixed port, so its old replica must stop
+/// first. `web` allows no unavailable replicas.
 pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
     let register = REGISTERS.contains(&workload);
     let name = || Name::new("http").expect("a DNS label");
@@ -96,7 +96,7 @@ pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
     }
 }
 
-/// What a register holds in a state; 0 before its first write.
+/// Returns the value of a register, or 0 before its first write.
 fn value_of(state: &State, key: &WorkloadKey) -> u64 {
     let release = state.workload(key).and_then(|w| state.release(key, w.newest));
     let value = release.and_then(|r| r.spec.env.get(VALUE).map(|v| v.to_string()));
@@ -108,7 +108,7 @@ pub struct Client {
     pub world: Arc<World>,
     pub rng: Rng,
     pub number: u64,
-    /// Values it has written, so that each is new.
+    /// Number of values written so far, used to make each value unique.
     pub written: u64,
 }
 
@@ -130,19 +130,19 @@ impl Client {
         Command::Deploy { items: vec![DeployItem { key: key(workload), spec: Arc::new(spec), source: None, deployment }] }
     }
 
-    /// A new version of the secret of `who`.
+    /// Builds a command that sets a new version of the secret of `who`.
     fn set_secret(&mut self, who: &str) -> Command {
         let (name, value) = (secret_of(who), format!("{who} {:x}", self.rng.u64()));
         let vault = Vault { id: vec![1], key_sealed: vec![], root_key: vec![] };
         Command::SetSecret { key: SecretKey::of(&key(who), &name), sealed: value.into_bytes(), vault }
     }
 
-    /// What a new server asks for.
+    /// Builds the command that admits a new server.
     pub fn join(&mut self) -> Command {
         Command::AdmitServer { token: Some(SERVER_TOKEN), server: facts(), key_fingerprint: self.uuid().as_bytes().to_vec() }
     }
 
-    /// Sends one command until it is answered or the patience is over. `None`: nobody knows whether it took effect.
+    /// Retries a command until it gets a response or runs out of time. `None` means that the outcome is unknown.
     pub async fn send(&mut self, command: Command, patience: Duration) -> Option<Applied> {
         let request = RequestId(self.uuid());
         let digest = request.0.as_bytes().to_vec();
@@ -158,7 +158,7 @@ impl Client {
         }
         let answer = answer?;
         self.world.see(&Event::Acked { request, answer: &answer });
-        // A client that missed the answer asks again, maybe much later.
+        // A client that missed the response retries, possibly much later.
         if self.rng.chance(15.0) {
             let at = self.rng.u64() as usize;
             if let Some(again) = self.try_once(at, request, digest, command).await {
@@ -182,8 +182,8 @@ impl Client {
             request: request.0.to_string(),
             trace: None,
         }));
-        // The API proposes nothing before a quorum has confirmed its state: here, one from before the cluster was set up is enough to
-        // be sent away.
+        // The real API proposes nothing until a quorum has confirmed its state. Here it is enough to reject servers
+        // whose state predates the cluster's setup.
         let founded = self.world.newest(tells) == Some(true);
         let asked = ask(&self.world, &server, ONE_TRY, move |process| async move {
             if founded && !tells(&process.store.state()) {
@@ -194,7 +194,7 @@ impl Client {
         asked.await.flatten()
     }
 
-    /// Writes a register and records it.
+    /// Writes a register and records the operation in the history.
     async fn write(&mut self, register: String, value: u64, command: Command) {
         let called = self.world.now();
         let answer = self.send(command, PATIENCE).await;
@@ -205,7 +205,7 @@ impl Client {
         self.world.record(Op { key: register, write: true, value, called, returned });
     }
 
-    /// A linearizable read of everything through one server.
+    /// Reads all registers and replica counts through one server, linearizably.
     async fn read(&mut self) {
         let servers = self.world.servers();
         let Some(server) = self.rng.pick(&servers).cloned() else { return };
@@ -226,7 +226,7 @@ impl Client {
         }
     }
 
-    /// Works until the faults end.
+    /// Issues random operations until fault injection ends.
     pub async fn live(mut self) {
         while !self.world.is_calm() {
             sleep(Duration::from_millis(self.rng.range(1..200))).await;
@@ -245,7 +245,7 @@ impl Client {
                     self.send(command, PATIENCE).await;
                 }
                 38..46 => {
-                    // A fixed port takes a host for each copy, and there are two hosts at least.
+                    // A fixed port needs one host per replica, and there are at least two hosts.
                     let copies = self.rng.range(1..if workload == "db" { 3 } else { 4 });
                     let deployment = DeploymentId(self.uuid());
                     let command = Command::Scale { key: key(workload), copies: copies as u32, deployment };
@@ -268,9 +268,9 @@ impl Client {
         }
     }
 
-    /// Deploys everything once, and records the first values.
+    /// Deploys every workload once and records the initial values.
     pub async fn found(&mut self, patience: Duration) -> Result<(), String> {
-        // And a secret that nobody is to be given.
+        // Also set a secret that no node may receive.
         for who in WORKLOADS.into_iter().chain(["nobody"]) {
             let command = self.set_secret(who);
             self.send(command, patience).await.ok_or_else(|| format!("the secret of {who} could not be set"))?;
@@ -286,7 +286,7 @@ impl Client {
     }
 }
 
-/// Follows the event stream from server to server, as one who was cut off resumes at another.
+/// Follows the event stream across servers, like a client that resumes on another server after a disconnect.
 pub async fn follow(world: Arc<World>, reader: u64, mut rng: Rng) {
     let mut after = (0, 0);
     while !world.is_done() {

@@ -1,4 +1,4 @@
-//! The clocks of a simulated machine: virtual time, with a skew, a drift and jumps of its own.
+//! The clocks of a simulated machine: virtual time with its own skew, drift and jumps.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use crate::entropy::Rng;
 /// Wall time at which every run starts.
 pub const EPOCH_MS: i64 = 1_800_000_000_000;
 
-/// The time on a clock that is right.
+/// Returns the true wall time, without skew.
 pub fn wall(world: &crate::world::World) -> Timestamp {
     Timestamp(EPOCH_MS as u64 + world.now() / 1000)
 }
@@ -27,7 +27,7 @@ pub struct SimClock {
 
 #[derive(Debug, Default)]
 struct Wrong {
-    /// Wall clock ahead of true time, in milliseconds.
+    /// Offset of the wall clock from true time, in milliseconds.
     offset_ms: i64,
     /// Parts per million by which both clocks run fast.
     drift_ppm: i64,
@@ -43,19 +43,19 @@ impl SimClock {
         self.wrong.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves the wall clock.
+    /// Steps the wall clock by `by_ms`.
     pub fn jump(&self, by_ms: i64) {
         self.wrong().offset_ms += by_ms;
     }
 
-    /// Sets the wall clock right, within `off_ms`.
+    /// Resets the wall clock to `off_ms` from true time.
     pub fn set_right(&self, off_ms: i64) {
         self.wrong().offset_ms = off_ms;
     }
 
     fn stretched(&self, d: Duration, inverse: bool) -> Duration {
         let ppm = self.wrong().drift_ppm * if inverse { -1 } else { 1 };
-        // Who waits for ever asks for the longest there is.
+        // Saturate, because an endless wait passes the maximum duration.
         Duration::try_from_secs_f64(d.as_secs_f64() * (1.0 + ppm as f64 / 1e6)).unwrap_or(Duration::MAX)
     }
 }

@@ -1,4 +1,4 @@
-//! A server's disk: [`MemDisk`], and word to the world at the moment its power fails.
+//! A server's simulated disk: a [`MemDisk`] that notifies the world when its power fails.
 
 use std::fmt;
 use std::io;
@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use optimus_common::disk::sim::MemDisk;
 use optimus_common::disk::{Disk, DiskFile};
 
-/// Called when an operation met the power cut that was armed with [`MemDisk::power_off_after`].
+/// Called when an operation hits the power failure armed with [`MemDisk::power_off_after`].
 pub type OnPowerLoss = Arc<dyn Fn() + Send + Sync>;
 
 /// The disk a server writes to.
 #[derive(Clone)]
 pub struct SimDisk {
     disk: MemDisk,
-    /// Set when the life of the server that holds this handle is over.
+    /// Set when the server process that holds this handle has ended.
     dead: Arc<AtomicBool>,
     on_power_loss: OnPowerLoss,
 }
@@ -25,13 +25,14 @@ impl SimDisk {
         Self { disk, dead, on_power_loss }
     }
 
-    /// A dying task may still be in the middle of a call; it must not reach into the disk of the next life.
+    /// Fails once the process has ended. A dying task may still be mid-call, and must not touch the disk of the
+    /// restarted process.
     fn alive(&self) -> io::Result<()> {
         if self.dead.load(Ordering::Relaxed) { Err(io::Error::other("the server is down")) } else { Ok(()) }
     }
 
-    /// The machine goes dark in the middle of what it was doing: the world ends its tasks, and what this call answers
-    /// reaches nobody.
+    /// Reports a power failure to the world, which then kills the server's tasks, so the result of this call reaches
+    /// nobody.
     fn notice<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(e) = &result
             && e.to_string() == "simulated power loss"

@@ -1,34 +1,34 @@
-//! All randomness of a run comes from its seed.
+//! Derives all randomness of a run from its seed.
 //!
-//! What the code under test asks of its seams is easy. But tokio's `select!` and the standard library's hash maps ask the
-//! operating system, so this binary has its own `getrandom`: it answers from the seed once [`seed_process`] was called,
-//! and passes on to the kernel before that. One process runs one seed, because tokio counts runtimes in a process-wide
-//! counter that it mixes into its own seed.
+//! The code under test gets its randomness through injected interfaces. But tokio's `select!` and the standard
+//! library's hash maps call the operating system, so this binary overrides `getrandom`. It generates bytes from the
+//! seed once [`seed_process`] has been called, and calls the kernel before that. Each process runs only one seed,
+//! because tokio mixes a process-wide runtime counter into its own seed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// State of the process-wide generator; 0: ask the kernel.
+/// State of the process-wide generator; 0 means that calls go to the kernel.
 static PROCESS: AtomicU64 = AtomicU64::new(0);
 
-/// From now on the operating system's randomness of this process is that of `seed`.
+/// Makes `getrandom` in this process deterministic from `seed`.
 pub fn seed_process(seed: u64) {
     PROCESS.store(mix(seed) | 1, Ordering::SeqCst);
 }
 
-/// The C library's `getrandom`, for everything linked into this binary.
+/// Overrides the C library's `getrandom` for everything linked into this binary.
 ///
 /// # Safety
-/// As the original: `buf` must be valid for `len` bytes.
+/// As for the original, `buf` must be valid for `len` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buf: *mut libc::c_void, len: libc::size_t, flags: libc::c_uint) -> libc::ssize_t {
     let mut state = PROCESS.load(Ordering::SeqCst);
     if state == 0 {
-        // SAFETY: the caller's promise about `buf` is passed on.
+        // SAFETY: the caller guarantees that `buf` is valid for `len` bytes.
         return unsafe { libc::syscall(libc::SYS_getrandom, buf, len, flags) as libc::ssize_t };
     }
     for at in 0..len {
         state = state.wrapping_add(GOLDEN);
-        // SAFETY: `at` is below `len`, for which the caller says `buf` is valid.
+        // SAFETY: `at` is below `len`, and the caller guarantees that `buf` is valid for `len` bytes.
         unsafe { buf.cast::<u8>().add(at).write(mix(state) as u8) };
     }
     PROCESS.store(state | 1, Ordering::SeqCst);
@@ -44,13 +44,13 @@ fn mix(state: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A small seeded generator (SplitMix64). Each part of the world has its own, so that one part drawing more often
-/// changes nothing for the others.
+/// A small seeded generator (SplitMix64). Each component of the world has its own, so that extra draws by one do not
+/// affect the others.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// The generator of one part of the run of `seed`.
+    /// Creates the generator for one component of the run of `seed`.
     pub fn new(seed: u64, part: u64) -> Self {
         Self(mix(mix(seed.wrapping_add(GOLDEN)) ^ part.wrapping_mul(GOLDEN)))
     }
@@ -60,17 +60,17 @@ impl Rng {
         mix(self.0)
     }
 
-    /// A number of `range`, which must not be empty.
+    /// Returns a number in `range`, which must not be empty.
     pub fn range(&mut self, range: std::ops::Range<u64>) -> u64 {
         range.start + self.u64() % (range.end - range.start)
     }
 
-    /// True in `percent` of 100 cases; fractions count.
+    /// Returns true with a probability of `percent`, which may be fractional.
     pub fn chance(&mut self, percent: f64) -> bool {
         ((self.u64() >> 11) as f64 / (1u64 << 53) as f64) * 100.0 < percent
     }
 
-    /// One of `items`.
+    /// Returns a random element of `items`.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         if items.is_empty() { None } else { items.get(self.range(0..items.len() as u64) as usize) }
     }

@@ -1,4 +1,4 @@
-//! What goes wrong: the nemesis, driven by the seed.
+//! Fault injection: the nemesis, driven by the seed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,18 +18,19 @@ use crate::invariants::Event;
 use crate::server::Server;
 use crate::world::World;
 
-/// Longest an administrator waits for one answer.
+/// Time the administrator waits for a response.
 const ADMIN_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Injects faults until `end`.
 pub struct Nemesis {
     pub world: Arc<World>,
     pub rng: Rng,
-    /// Has servers join and leave.
+    /// Client that adds and removes servers.
     pub admin: Client,
-    /// A disk is damaged once a run at most: two damaged of three may be a lost quorum, which nothing survives.
+    /// Whether a disk has been corrupted. This happens at most once per run: two corrupt disks out of three can lose
+    /// the quorum, which nothing survives.
     pub damaged: bool,
-    /// The server that was asked to leave last.
+    /// The server most recently asked to leave.
     pub leaving: Option<u64>,
 }
 
@@ -56,7 +57,7 @@ impl Nemesis {
         self.rng.pick(&fitting).cloned()
     }
 
-    /// Where faults hurt most.
+    /// Picks a running server, with a bias towards the leader, where faults hurt most.
     fn leader_or_any(&mut self) -> Option<Arc<Server>> {
         let leader = self.rng.chance(40.0);
         let found = if leader { self.pick(|s| s.process().is_some_and(|p| p.node.status().role == Role::Leader)) } else { None };
@@ -65,7 +66,7 @@ impl Nemesis {
 
     async fn step(&mut self) {
         let down = self.world.servers().iter().filter(|s| !s.is_up()).count();
-        // Most of the time most servers are up, or nothing else would ever be tested.
+        // Keep most servers up most of the time, or nothing else would be tested.
         if down > 0 && self.rng.chance(35.0) {
             return self.restart();
         }
@@ -92,7 +93,7 @@ impl Nemesis {
         }
     }
 
-    /// Ends a server now, in the middle of its next steps, or in the middle of its next writes.
+    /// Crashes a server now, after a random number of steps, or during one of its next writes.
     fn crash(&mut self) {
         let up = self.world.servers().iter().filter(|s| s.is_up()).count();
         let all = self.world.servers().len();
@@ -158,7 +159,7 @@ impl Nemesis {
         }
     }
 
-    /// Single wires fail, one way each: who reaches whom is no longer a matter of sides.
+    /// Cuts individual links in one direction each, so that reachability is not a simple partition.
     fn odd_wires(&mut self) {
         let servers: Vec<u64> = self.world.servers().iter().map(|s| s.id).collect();
         self.world.net.mend();
@@ -177,7 +178,7 @@ impl Nemesis {
         }
     }
 
-    /// The leader goes on alone for a moment, with whatever clients still bring it, and then meets its successor.
+    /// Isolates the leader briefly. It keeps receiving client requests, and then meets its successor.
     fn cut_leader_off(&mut self) {
         let Some(leader) = leader(&self.world) else { return };
         let others: Vec<u64> = self.world.servers().iter().map(|s| s.id).filter(|id| *id != leader.id).collect();
@@ -232,7 +233,7 @@ impl Nemesis {
         }
     }
 
-    /// One bit of a stopped server's disk decays. It must refuse, and is then replaced.
+    /// Flips one bit on a stopped server's disk. The server must refuse to start, and is then replaced.
     fn damage(&mut self) {
         let voters = voters(&self.world).unwrap_or_default();
         if self.damaged || self.is_anybody_leaving() || voters.len() < 3 || self.world.servers().iter().any(|s| !s.is_up()) {
@@ -295,7 +296,7 @@ impl Nemesis {
         }
     }
 
-    /// Asks the leader to hand over, to anybody or to one server.
+    /// Asks the leader to transfer leadership, to a specific server or to any.
     async fn transfer(&mut self) {
         let Some(leader) = leader(&self.world) else { return };
         let ids: Vec<u64> = voters(&self.world).unwrap_or_default().into_iter().filter(|id| *id != leader.id).collect();
@@ -305,15 +306,15 @@ impl Nemesis {
         self.world.say(format!("transfer: {}", if done == Some(true) { "done" } else { "not done" }));
     }
 
-    /// With one on its way out, one more that is lost may cost the quorum for good.
+    /// Returns whether a server is leaving. Losing another one then could cost the quorum permanently.
     fn is_anybody_leaving(&self) -> bool {
         self.world.newest(|state| state.servers.values().any(|row| row.leaving || self.leaving == Some(row.id))) != Some(false)
     }
 
-    /// Has a server join or leave, as an administrator does. The rest is the leader's doing.
+    /// Adds or removes a server, as an administrator would. The leader does the rest.
     async fn membership(&mut self) {
         let servers = self.world.start_admitted();
-        // Maybe nobody has heard it yet.
+        // Repeat the removal, which may not have reached any server yet.
         if let Some(id) = self.leaving.filter(|id| servers.contains(id)) {
             self.admin.send(Command::RemoveServer { id }, ADMIN_PATIENCE).await;
             return;
@@ -325,7 +326,7 @@ impl Nemesis {
             self.admin.send(join, ADMIN_PATIENCE).await;
             self.world.start_admitted();
         } else if voters.len() >= 3 && !self.is_anybody_leaving() {
-            // Beside one that does not come back nobody else may leave.
+            // If a server is permanently broken, no other server may leave.
             let broken = self.world.checks(|c| servers.iter().copied().find(|id| c.model.server(*id).damaged));
             let ids: Vec<u64> = voters.into_iter().collect();
             let Some(id) = broken.or_else(|| self.rng.pick(&ids).copied()) else { return };
@@ -336,7 +337,7 @@ impl Nemesis {
     }
 }
 
-/// The server that leads as far as it knows.
+/// Returns the server that considers itself leader in the highest term.
 pub fn leader(world: &World) -> Option<Arc<Server>> {
     let leads = |s: &Arc<Server>| {
         let status = s.process()?.node.status();
@@ -345,7 +346,7 @@ pub fn leader(world: &World) -> Option<Arc<Server>> {
     world.servers().iter().filter_map(leads).max_by_key(|(term, _)| *term).map(|(_, server)| server)
 }
 
-/// The servers with a vote, unless nobody leads or a change of them has not ended.
+/// Returns the voters, or `None` if there is no leader or a membership change is in progress.
 pub fn voters(world: &World) -> Option<BTreeSet<u64>> {
     let leader = leader(world)?;
     world.checks(|c| c.model.voters(leader.id).cloned())

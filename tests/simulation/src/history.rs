@@ -1,7 +1,7 @@
-//! What clients asked and were told, and whether one order of it all explains it.
+//! The history of client operations, and its linearizability checker.
 //!
-//! A Wing-Gong-Lowe search per key with a cache of the states seen. A key is a register; a write whose outcome nobody
-//! knows may have taken effect at any time after it was asked, or never.
+//! Runs a Wing-Gong-Lowe search per key, with a cache of visited states. Each key is a register. A write with an
+//! unknown outcome may have taken effect at any time after its invocation, or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,37 +10,37 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Op {
     /// The register.
     pub key: String,
-    /// Whether it writes `value`; else it read `value`. 0 is what a register holds before its first write.
+    /// Whether the operation wrote `value` or read it. A register holds 0 before its first write.
     pub write: bool,
     pub value: u64,
-    /// When it was asked.
+    /// Time of the invocation.
     pub called: u64,
-    /// When it was answered; unset: nobody knows whether it took effect.
+    /// Time of the response, or `None` if the outcome is unknown.
     pub returned: Option<u64>,
 }
 
-/// A key whose history no order explains.
+/// A key whose history is not linearizable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no order explains the {ops} operations on {key}; the first {explained} of them can be, the next is {next:?}")]
 pub struct Violation {
     pub key: String,
     pub ops: usize,
-    /// Most operations that any order got to.
+    /// Length of the longest order that could be linearized.
     pub explained: usize,
     pub next: Option<Op>,
 }
 
-/// Checks every key by itself.
+/// Checks each key independently.
 ///
 /// # Errors
-/// The first key that is not linearizable.
+/// Returns the first key that is not linearizable.
 pub fn check(history: &[Op]) -> Result<(), Violation> {
     let mut keys: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history {
         keys.entry(&op.key).or_default().push(op);
     }
     for (key, mut ops) in keys {
-        // An unknown write whose value nobody read explains nothing and hides nothing.
+        // A write with an unknown outcome whose value was never read cannot affect the result.
         let read: BTreeSet<u64> = ops.iter().filter(|o| !o.write).map(|o| o.value).collect();
         ops.retain(|o| if o.write { o.returned.is_some() || read.contains(&o.value) } else { o.returned.is_some() });
         ops.sort_by_key(|o| o.called);
@@ -59,7 +59,7 @@ struct Search<'a> {
     done: Vec<u64>,
     value: u64,
     seen: BTreeSet<(Vec<u64>, u64)>,
-    /// Operations put in order, to take them back.
+    /// Stack of linearized operations with the previous value, for backtracking.
     order: Vec<(usize, u64)>,
     furthest: usize,
 }
@@ -88,17 +88,17 @@ impl<'a> Search<'a> {
         Some(at)
     }
 
-    /// The operations left, in the order in which they were asked.
+    /// Returns the remaining operations in invocation order.
     fn left(&self) -> impl Iterator<Item = usize> {
         let all_done = self.done.iter().take_while(|word| **word == u64::MAX).count() * 64;
         (all_done..self.ops.len()).filter(move |at| !self.is_done(*at))
     }
 
-    /// Those that may come next: asked before any other one left was answered.
+    /// Returns the operations that may come next: those invoked before any other remaining operation returned.
     fn candidates(&self) -> Vec<usize> {
         let (mut candidates, mut first_return) = (Vec::new(), u64::MAX);
         for at in self.left() {
-            // All others were asked later still, and answered after that.
+            // All further operations were invoked, and so returned, later still.
             if self.ops[at].called > first_return {
                 break;
             }
@@ -112,9 +112,9 @@ impl<'a> Search<'a> {
         self.left().all(|at| self.ops[at].returned.is_none())
     }
 
-    /// `Err`: the most operations any order explained.
+    /// Runs the search. `Err` holds the length of the longest order found.
     fn run(mut self) -> Result<(), usize> {
-        // Each level: the candidates not tried yet, and how many operations were put when it began.
+        // Each level holds the untried candidates and the length of the order when the level began.
         let mut levels: Vec<(Vec<usize>, usize)> = vec![(self.candidates(), 0)];
         loop {
             self.furthest = self.furthest.max(self.order.len());
@@ -123,7 +123,8 @@ impl<'a> Search<'a> {
             }
             let Some((open, base)) = levels.last_mut() else { return Err(self.furthest) };
             let base = *base;
-            // A read of the present value changes nothing, so putting it first is never wrong, and no other choice is needed.
+            // A read of the current value changes nothing, so linearizing it first is always safe and needs no
+            // alternatives.
             let fits = open.iter().position(|at| !self.ops[*at].write && self.ops[*at].value == self.value);
             let next = match fits {
                 Some(found) => {
@@ -187,7 +188,7 @@ mod tests {
             vec![op(true, 1, 1, 20), op(true, 2, 1, 20), op(false, 1, 2, 3), op(false, 2, 4, 5), op(false, 1, 6, 7)],
             // A value out of thin air.
             vec![op(false, 7, 1, 2)],
-            // Read before it was written.
+            // A value read before it was written.
             vec![op(false, 1, 1, 2), op(true, 1, 3, 4)],
             // An unknown write that took effect cannot be undone.
             vec![op(true, 1, 1, 2), op(true, 2, 3, 0), op(false, 2, 4, 5), op(false, 1, 6, 7)],
@@ -203,7 +204,7 @@ mod tests {
         assert_eq!(check(&[op(true, 1, 1, 2), other]), Ok(()));
     }
 
-    /// Against trying every order, on all small random histories.
+    /// Compares the checker with a brute-force search on small random histories.
     #[test]
     fn agrees_with_trying_every_order() {
         let mut rng = crate::entropy::Rng::new(7, 7);

@@ -1,16 +1,17 @@
 //! A deterministic simulator of the control plane.
 //!
-//! One seed is one run: the real core, Raft module, leader loop, membership loop, lease book and the agent's decisions, on one thread
-//! under tokio's paused clock, with a network, disks and clocks that fail as the seed says. First things go wrong, then everything is
-//! healed, and all must settle. Invariants (one a file in [`invariants`]) look at every event.
+//! Each seed is one run of the real core, Raft module, leader loop, membership loop, lease tracking and agent state
+//! machine. They run on one thread under tokio's paused clock, with a network, disks and clocks whose faults are
+//! derived from the seed. Faults are injected first, then everything is healed, and the cluster must converge. The
+//! invariants (one per file in [`invariants`]) check every event.
 //!
 //! ```text
-//! clients, readers --ask--> Server: Store, loops, RaftNode --PeerTransport--> Net --> other Servers
-//! Host (agent) ----ask-->      |                 '--> SimDisk --> MemDisk
+//! clients, readers --call--> Server: Store, loops, RaftNode --PeerTransport--> Net --> other Servers
+//! Host (agent) ----call-->      |                 '--> SimDisk --> MemDisk
 //! Nemesis: crash, pause, cut, damage, clock, join, leave      hooks, observer --Event--> Checks
 //! ```
-//! The simulator never sleeps in real time and never asks the operating system for time or randomness; see [`entropy`]
-//! for why one process runs one seed.
+//! The simulator never sleeps in real time and never uses the operating system's time or randomness. See [`entropy`]
+//! for why each process runs only one seed.
 
 pub mod agents;
 pub mod client;

@@ -12,7 +12,7 @@ use optimus_simulation::planted::{BUGS, recorded, regressions};
 use optimus_simulation::run::{self, Outcome};
 use optimus_simulation::runner::{Runner, Sum};
 
-/// Most seeds a planted bug may take to be found.
+/// Maximum number of seeds to try when searching for an injected bug.
 const PLANTED_SEEDS: u64 = 500;
 
 #[derive(Parser)]
@@ -26,16 +26,16 @@ struct Cli {
 enum Verb {
     /// Run many seeds, one process each.
     Run {
-        /// First and last seed, `1..300`.
+        /// Inclusive range of seeds, such as `1..300`.
         #[arg(long)]
         seeds: String,
-        /// Processes at once.
+        /// Number of parallel processes.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Begin no seed after so many seconds.
+        /// Start no new seed after this many seconds.
         #[arg(long)]
         time_limit: Option<u64>,
-        /// Plant this bug (not in a release build).
+        /// Inject this bug (unavailable in release builds).
         #[arg(long)]
         planted: Option<String>,
         /// Stop at the first violation.
@@ -54,16 +54,16 @@ enum Verb {
         #[arg(long)]
         planted: Option<String>,
     },
-    /// Find the first seed that finds a planted bug, or all of them.
+    /// Find the first seed that exposes an injected bug, or each of them.
     Planted {
         name: Option<String>,
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Only run the recorded seeds, and fail unless each finds its bug.
+        /// Run only the recorded seeds, and fail unless each exposes its bug.
         #[arg(long)]
         recorded: bool,
     },
-    /// Run the seeds that once found a bug.
+    /// Run the seeds that have exposed real bugs.
     ReplayRegressions {
         #[arg(long, default_value_t = 2)]
         jobs: usize,
@@ -123,7 +123,7 @@ fn plant(name: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first violation by which `seed` finds the bug: there is none in the same seed without it.
+/// Returns the first violation by which `seed` exposes the injected bug, provided that the seed passes without the bug.
 fn finds(runner: &Runner, seed: u64) -> anyhow::Result<Option<String>> {
     let Some(violation) = runner.one(seed)?.violations.into_iter().next() else { return Ok(None) };
     let clean = Runner { planted: None, ..runner.clone() }.one(seed)?;
@@ -156,7 +156,7 @@ fn replay_planted(own: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Re
     let recorded = recorded();
     let bugs = BUGS.iter().map(|(bug, _)| *bug).filter(|bug| name.as_deref().is_none_or(|n| n == *bug));
     let bugs: Vec<_> = bugs.map(|bug| (bug, recorded.iter().find(|(known, _)| *known == bug).map(|(_, seed)| *seed))).collect();
-    // A seed finds a bug only if it is clean without. Many bugs have the same seed.
+    // A seed exposes a bug only if it passes without it. Many bugs share a seed, so run each seed once.
     let seeds: BTreeSet<u64> = bugs.iter().filter_map(|(_, seed)| *seed).collect();
     let without = Runner::new(own.clone(), jobs).many(seeds, |outcome| show_bad(outcome, None))?;
     let is_clean = |seed: u64| without.bad.iter().all(|outcome| outcome.seed != seed);

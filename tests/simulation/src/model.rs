@@ -1,4 +1,4 @@
-//! What is known of every server from the outside: what its disk has promised, and the one true log.
+//! An external model of the cluster: what each server has reported as durable, and the canonical log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,38 +8,38 @@ use optimus_core::state::{Proposal, State};
 
 /// Term and server of a leader.
 pub type Leader = (u64, u64);
-/// Sets of voters: two while a change is under way.
+/// Sets of voters; there are two during a membership change.
 pub type Voters = Vec<BTreeSet<u64>>;
 
-/// What one server's disk has promised.
+/// The state that one server has reported as durable.
 #[derive(Clone, Debug, Default)]
 pub struct ServerModel {
-    /// Counts starts.
+    /// Number of times the server has started.
     pub life: u64,
     pub up: bool,
-    /// Its disk was damaged on purpose: it need not keep its promises, only refuse.
+    /// The disk was corrupted deliberately, so the server need not keep its data and only has to refuse to start.
     pub damaged: bool,
     pub vote: Option<(u64, u64, bool)>,
     pub log: BTreeMap<u64, Leader>,
     pub purged: Option<(u64, Leader)>,
     pub snapshot: Option<u64>,
-    /// Every membership its log or snapshot ever had, by index.
+    /// Every membership that its log or snapshot has contained, by index.
     pub memberships: BTreeMap<u64, Voters>,
-    /// In this life.
+    /// Commit index in the current incarnation.
     pub committed: u64,
-    /// In this life.
+    /// Applied index in the current incarnation.
     pub applied: u64,
     pub leads: bool,
 }
 
 impl ServerModel {
-    /// Index of the last entry it holds, in log or snapshot.
+    /// Returns the index of the last entry in the log or snapshot.
     pub fn last(&self) -> u64 {
         let log = self.log.keys().next_back().copied().unwrap_or(0);
         log.max(self.snapshot.unwrap_or(0)).max(self.purged.map_or(0, |p| p.0))
     }
 
-    /// Whether it durably holds the entry, or a snapshot of what it led to.
+    /// Returns whether the server durably holds the entry, or a snapshot that covers it.
     pub fn holds(&self, index: u64, leader: Leader) -> bool {
         self.log.get(&index) == Some(&leader) || self.snapshot.is_some_and(|s| s >= index) || self.purged.is_some_and(|p| p.0 >= index)
     }
@@ -51,7 +51,7 @@ impl ServerModel {
         }
     }
 
-    /// Takes over what the store says it did.
+    /// Applies an operation that the store reported.
     pub fn take(&mut self, what: &Stored) {
         match what {
             Stored::Opened { vote, purged, entries, committed, snapshot } => {
@@ -88,26 +88,26 @@ impl ServerModel {
     }
 }
 
-/// One committed log index as the first server applied it.
+/// A committed log entry, as applied by the first server.
 #[derive(Clone, Debug)]
 pub struct Canon {
     /// The commands of the entry, in order.
     pub proposals: Vec<Proposal>,
-    /// The state after each of them.
+    /// The state after each command.
     pub states: Vec<State>,
 }
 
-/// Everything known.
+/// The model of all servers and of the canonical log.
 #[derive(Default)]
 pub struct Model {
     pub servers: BTreeMap<u64, ServerModel>,
-    /// Leader of each committed entry, as first told by any server.
+    /// Leader of each committed entry, as first reported by any server.
     pub committed: BTreeMap<u64, Leader>,
-    /// What was applied at each index, as first told by any server.
+    /// The entry applied at each index, as first reported by any server.
     pub canon: BTreeMap<u64, Canon>,
-    /// For each entry the leader of the entry before it.
+    /// For each entry, the leader of the preceding entry.
     pub before: BTreeMap<(u64, Leader), Leader>,
-    /// What is known of a server that has done nothing yet.
+    /// Default model for a server that has reported nothing yet.
     unknown: ServerModel,
 }
 
@@ -116,14 +116,15 @@ impl Model {
         self.servers.get(&id).unwrap_or(&self.unknown)
     }
 
-    /// The servers with a vote as `server` knows them, unless a change of them has not ended.
+    /// Returns the voters as `server` knows them, or `None` during a membership change.
     pub fn voters(&self, server: u64) -> Option<&BTreeSet<u64>> {
         let (index, sets) = self.servers.get(&server)?.memberships.last_key_value()?;
         let is_committed = self.committed.last_key_value().is_some_and(|(last, _)| last >= index);
         sets.first().filter(|_| sets.len() == 1 && is_committed)
     }
 
-    /// What is left to do about the membership as `server` knows it: every server of the state is to have a vote, up to the most there are.
+    /// Describes any incomplete membership change that `server` knows of. Every server in the state should be a voter,
+    /// up to `VOTERS_MAX`.
     pub fn unfinished(&self, server: u64, state: &State) -> Option<String> {
         let servers: BTreeSet<u64> = state.servers.keys().copied().collect();
         let voters = self.voters(server);
@@ -134,7 +135,7 @@ impl Model {
         })
     }
 
-    /// The newest state anybody has applied.
+    /// Returns the newest state that any server has applied.
     pub fn newest(&self) -> Option<&State> {
         self.canon.values().next_back()?.states.last()
     }

@@ -1,4 +1,4 @@
-//! The network between servers, and between servers and everybody else.
+//! The simulated network between servers, and between servers and their agents and clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,12 +17,12 @@ use crate::entropy::Rng;
 use crate::server::NodeHooks;
 use crate::world::World;
 
-/// A connection to a peer that is silent for so long is given up, and every call on it: `PEER_IDLE_TIMEOUT` of the real one.
+/// Idle time after which a peer connection and all its calls fail. Mirrors the real `PEER_IDLE_TIMEOUT`.
 const GIVEN_UP: Duration = Duration::from_secs(3);
-/// Messages that may be under way at once.
+/// Maximum number of in-flight messages.
 const IN_FLIGHT_MAX: usize = 4096;
 
-/// All wires.
+/// All network links and their faults.
 pub struct Net {
     world: Weak<World>,
     inner: Mutex<Inner>,
@@ -30,11 +30,11 @@ pub struct Net {
 
 struct Inner {
     rng: Rng,
-    /// From, to.
+    /// Links that are cut, as (from, to).
     cut: BTreeSet<(u64, u64)>,
     reachable: BTreeMap<u64, (RaftNode<CoreMachine>, Arc<NodeHooks>)>,
     in_flight: usize,
-    /// Percent of messages lost, doubled, and slow.
+    /// Percentages of messages that are dropped, duplicated and delayed.
     drop: f64,
     duplicate: f64,
     slow: f64,
@@ -53,7 +53,7 @@ impl Net {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The transport of a server.
+    /// Returns the peer transport of a server.
     pub fn transport(&self, from: u64) -> Arc<dyn PeerTransport> {
         Arc::new(Wire { from, world: self.world.clone() })
     }
@@ -89,14 +89,14 @@ impl Net {
         self.lock().in_flight
     }
 
-    /// No loss, no slow messages from now on.
+    /// Restores all links and stops dropping, duplicating and delaying messages.
     pub fn calm(&self) {
         self.mend();
         let mut inner = self.lock();
         (inner.drop, inner.duplicate, inner.slow) = (0.0, 0.0, 0.0);
     }
 
-    /// Whether the next message is lost, and how long it takes.
+    /// Draws whether the next message is lost, and its latency.
     pub fn roll(&self) -> (bool, Duration) {
         let mut inner = self.lock();
         let (drop, slow) = (inner.drop, inner.slow);
@@ -111,7 +111,7 @@ impl Net {
         inner.rng.chance(percent)
     }
 
-    /// Takes one request over and lets the answer come back; dropping `answer` is silence.
+    /// Delivers one request and its response. Dropping `answer` simulates a lost message.
     async fn carry(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, answer: oneshot::Sender<Result<Bytes, PeerError>>) {
         let Some(world) = self.world.upgrade() else { return };
         let (lost, delay) = self.roll();
@@ -179,14 +179,14 @@ impl PeerTransport for Wire {
                 inner.in_flight += 1;
             }
             let carrier = world.clone();
-            // A message that was sent arrives also when its sender has died since.
+            // A sent message is delivered even if its sender has died since.
             tokio::spawn(async move {
                 carrier.net.carry(from, to.id, kind, body, answer).await;
                 carrier.net.lock().in_flight -= 1;
             });
             match tokio::time::timeout(ttl, answered).await {
                 Ok(Ok(result)) => result,
-                // Lost, or its receiver died. QUIC sends again what is lost and gives a silent peer up.
+                // The message was lost or its receiver died. QUIC retransmits, and eventually times out a silent peer.
                 Ok(Err(_)) => {
                     sleep(ttl.min(GIVEN_UP)).await;
                     Err(PeerError::Timeout)

@@ -1,5 +1,5 @@
-//! Operators: people who choose how releases take over, steer deployments, take nodes out of service, run jobs and change
-//! limits, while all else goes wrong. And the router in front of the copies.
+//! Simulated operators, who choose rollout strategies, control deployments, drain nodes, run jobs and change limits
+//! while faults are injected. Also the router in front of the replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +15,21 @@ use crate::client::{Client, PATIENCE, key, spec};
 use crate::entropy::Rng;
 use crate::world::World;
 
-/// Services of the operators: how many copies they have and which release is theirs is nobody's record.
+/// Services that operators manage. Their replica counts and releases are not recorded in the history.
 pub const STEERED: [&str; 2] = ["cart", "shop"];
-/// A copy on every node.
+/// A daemon, with one replica on every node.
 pub const DAEMON: &str = "probe";
-/// Runs when it is asked.
+/// A job that runs on request.
 pub const JOB: &str = "task";
-/// How long the router or somebody who tidies up waits for an answer.
+/// Response timeout of the router and of the cleanup operator.
 const ONE_TRY: Duration = Duration::from_millis(2500);
-/// Runs are numbered from 1; somebody cancels one of the first so many.
+/// Runs are numbered from 1; operators cancel a run with a number below this.
 const RUNS_CANCELLED: u64 = 12;
-/// Most copies of a steered service: two sets of both, with the largest limits, fit two hosts beside all else.
+/// Maximum replicas of an operated service. Two sets of both services, with the largest limits, fit on two hosts
+/// alongside everything else.
 const COPIES_MAX: u64 = 2;
 
-/// A service's spec with one of the ways to take over.
+/// Builds a service spec with a random rollout strategy.
 fn released(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpec {
     let mut spec = spec(workload, value, None);
     let update = &mut spec.update;
@@ -52,7 +53,7 @@ fn released(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpec {
     spec
 }
 
-/// A daemon, or a job that runs once a release and whenever it is asked.
+/// Builds the spec of the daemon, or of the job, which runs once per release and on request.
 fn other(kind: Kind, value: u64) -> WorkloadSpec {
     let name = if kind == Kind::Job { JOB } else { DAEMON };
     let mut spec = spec(name, value, if kind == Kind::Job { Some(1) } else { None });
@@ -88,10 +89,10 @@ fn node_change(rng: &mut Rng, now: optimus_common::Timestamp) -> NodeChange {
 }
 
 impl Client {
-    /// Deploys what operators work with.
+    /// Deploys the workloads that operators manage.
     ///
     /// # Errors
-    /// When the first deploy of one was not answered.
+    /// Fails if an initial deploy gets no response.
     pub async fn found_steered(&mut self, patience: Duration) -> Result<(), String> {
         let mut first: Vec<(&str, WorkloadSpec)> = STEERED.iter().map(|name| (*name, spec(name, 1, Some(COPIES_MAX as u32)))).collect();
         first.extend([(DAEMON, other(Kind::Daemon, 1)), (JOB, other(Kind::Job, 1))]);
@@ -102,7 +103,7 @@ impl Client {
         Ok(())
     }
 
-    /// Something an operator does.
+    /// Performs one random operator action.
     pub async fn operate(&mut self) {
         let deployment = DeploymentId(self.uuid());
         let value = self.rng.u64() % 1_000_000;
@@ -138,7 +139,7 @@ impl Client {
         self.send(command, PATIENCE).await;
     }
 
-    /// Lets go, from time to time and until the run ends, what waits for a person.
+    /// Periodically resolves everything that is waiting for an operator, until the run ends.
     pub async fn tidy_up(mut self) {
         while !self.world.is_done() {
             let leads = |s: &Arc<crate::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
@@ -156,7 +157,7 @@ impl Client {
         for node in state.nodes.values().filter(|n| n.cordoned || n.drain.is_some()) {
             commands.push(Command::ChangeNode { node: node.id, change: NodeChange::Uncordon });
         }
-        // Whose disk is damaged does not come back.
+        // A server with a corrupt disk never comes back.
         let broken = |id: &u64| self.world.server(*id).is_some_and(|server| server.is_refused());
         let leave = state.servers.values().filter(|row| !row.leaving && broken(&row.id)).map(|row| Command::RemoveServer { id: row.id });
         commands.extend(leave);
@@ -168,7 +169,7 @@ impl Client {
     }
 }
 
-/// A router: takes on the endpoints as some server knows them, and says so there or elsewhere.
+/// Simulates a router: reads the endpoint generation from one server and acknowledges it to the same or another one.
 pub async fn route(world: Arc<World>, mut rng: Rng) {
     while !world.is_done() {
         sleep(Duration::from_millis(rng.range(50..900))).await;

@@ -1,6 +1,6 @@
-//! The planted bugs and the seeds that find them.
+//! The injected bugs and the seeds that expose them.
 
-/// Each planted bug and what it breaks. The names are those the code asks for.
+/// Name and description of each injected bug. The names match those checked in the code under test.
 pub const BUGS: &[(&str, &str)] = &[
     ("ack-before-fsync", "an append is acknowledged before it is flushed"),
     ("vote-without-fsync", "a vote is acknowledged before it is flushed"),
@@ -28,13 +28,13 @@ pub const BUGS: &[(&str, &str)] = &[
     ("refusals-untold", "a request that was refused has no row in the audit log"),
 ];
 
-/// `name seed` lines of `planted.txt`: the first seed that finds each bug.
+/// Parses the `name seed` lines of `planted.txt`: the first seed that exposes each bug.
 pub fn recorded() -> Vec<(&'static str, u64)> {
     let lines = include_str!("../planted.txt").lines().filter(|l| !l.starts_with('#'));
     lines.filter_map(|line| line.split_once(' ')).filter_map(|(name, seed)| Some((name, seed.trim().parse().ok()?))).collect()
 }
 
-/// `seed why` lines of `regressions.txt`: seeds that once found a bug of ours.
+/// Parses the `seed reason` lines of `regressions.txt`: seeds that have exposed real bugs.
 pub fn regressions() -> Vec<(u64, &'static str)> {
     let lines = include_str!("../regressions.txt").lines().filter(|l| !l.starts_with('#'));
     lines.filter_map(|line| line.split_once(' ')).filter_map(|(seed, why)| Some((seed.parse().ok()?, why))).collect()

@@ -1,4 +1,4 @@
-//! One run: found a cluster, let things go wrong, heal, and see that all settles.
+//! A single run: bootstraps a cluster, injects faults, heals them and checks that everything converges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,30 +20,30 @@ use crate::operator::route;
 use crate::server::FOUNDER;
 use crate::world::{World, part};
 
-/// How long each step of the founding may take.
+/// Timeout of each bootstrap step.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(30);
-/// How long things go wrong, in virtual time.
+/// Duration of fault injection, in virtual time.
 const FAULTS_FOR: Duration = Duration::from_secs(25);
-/// How long the healed cluster may take to accept a write.
+/// Time within which the healed cluster must accept a write.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(20);
-/// How long it may take until everything runs as it should: a rollout that was disturbed has to fail by its deadline first.
+/// Time within which the cluster must converge. A disrupted rollout first has to fail at its deadline.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 const CLIENTS: u64 = 4;
 const READERS: u64 = 2;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub seed: u64,
-    /// Of every line of the trace: equal for equal runs.
+    /// Hash of all trace lines; identical runs have identical hashes.
     pub hash: String,
     pub events: u64,
     pub virtual_ms: u64,
-    /// Recorded operations of clients.
+    /// Number of recorded client operations.
     pub operations: usize,
     /// Faults by kind.
     pub faults: BTreeMap<String, u64>,
-    /// What came about by itself, by kind.
+    /// Counts of notable conditions that arose without being injected, by kind.
     pub reached: BTreeMap<String, u64>,
     pub violations: Vec<String>,
     /// The last lines of the trace.
@@ -51,7 +51,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// How to see this run again; `program` is where `simulate` is.
+    /// Returns the command that replays this run. `program` is the path of `simulate`.
     pub fn replay(&self, program: &str, planted: Option<&str>) -> String {
         let planted = planted.map(|name| format!(" --planted {name}")).unwrap_or_default();
         format!("{program} seed {}{planted} --trace", self.seed)
@@ -60,8 +60,8 @@ impl Outcome {
 
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// A panic anywhere is a violation, but for those of the storage engine on a damaged page, which the store turns into a
-/// refusal.
+/// Records every panic as a violation, except those of the storage engine on a corrupt page, which the store turns into
+/// an error.
 fn watch_panics() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
@@ -72,16 +72,16 @@ fn watch_panics() {
     }));
 }
 
-/// Runs a seed in this process. Call it once: a process runs one seed.
+/// Runs a seed in this process. Call it only once per process.
 ///
 /// # Errors
-/// When the runtime cannot be made.
+/// Fails if the runtime cannot be created.
 pub fn run(seed: u64, print: bool) -> std::io::Result<Outcome> {
     seed_process(seed);
     watch_panics();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let outcome = runtime.block_on(whole(seed, print));
-    // The process ends here. To take every server, disk and state apart before that is work for nobody.
+    // The process is about to exit, so skip dropping every server, disk and state.
     std::mem::forget(runtime);
     Ok(outcome)
 }
@@ -126,14 +126,14 @@ async fn story(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     heal(world);
     tokio::spawn(Client::new(world, CLIENTS + 1).tidy_up());
     for task in tasks {
-        let _ = task.await; // a panic in a client is told by the hook
+        let _ = task.await; // the panic hook reports a client's panic
     }
     let end = settle(world).await;
     world.see(&Event::End(&end));
     Ok(())
 }
 
-/// A cluster with its hosts and first workloads: one server makes it, and the others join.
+/// Creates a cluster with its hosts and initial workloads. One server initialises it, and the others join.
 async fn found(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     let id = |n: u128| uuid::Uuid::from_u128(n);
     world.start_server(FOUNDER);
@@ -183,7 +183,7 @@ async fn set_up(client: &mut Client, commands: Vec<Command>) -> Result<(), Strin
     Ok(())
 }
 
-/// Ends every fault; what is down starts.
+/// Ends all faults and starts the servers that are down.
 fn heal(world: &Arc<World>) {
     world.set_calm();
     world.net.calm();
@@ -203,12 +203,12 @@ fn heal(world: &Arc<World>) {
     }
 }
 
-/// Waits until everything is as it should be, and tells what is not.
+/// Waits for the cluster to converge, and returns its final state with anything that did not.
 async fn settle(world: &Arc<World>) -> End {
     let mut end = End::default();
     let written = patiently(WRITABLE_WITHIN, async || {
         tend(world);
-        // A plan of nothing, but through the log.
+        // Commit an empty plan to test that the log accepts writes.
         let nothing = Command::Plan(Plan::default());
         let leader = leader(world)?;
         let asked = ask(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_leading(nothing).await.is_ok() });
@@ -237,7 +237,7 @@ async fn settle(world: &Arc<World>) -> End {
     end
 }
 
-/// What is down starts, as late faults may still strike; a machine that is no server any more is switched off.
+/// Restarts servers that are down, since delayed faults may still strike, and shuts down those that are not members.
 fn tend(world: &Arc<World>) {
     let servers = world.start_admitted();
     for server in world.servers() {
@@ -249,10 +249,11 @@ fn tend(world: &Arc<World>) {
     }
 }
 
-/// Words that are found when somebody asks for them: most explain what is over a moment later.
+/// A lazily built explanation. Most are never needed, because the condition resolves a moment later.
 type Why = Box<dyn FnOnce() -> String>;
 
-/// The first thing that is not as it should be. `twins`: each server and the first one, from look to look.
+/// Returns the first thing that has not converged. `comparers` keeps each server's comparison with the first server
+/// between calls.
 fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why> {
     let said = |what: String| -> Option<Why> { Some(Box::new(move || what)) };
     let mut states: Vec<(u64, Arc<State>)> = Vec::new();
@@ -284,7 +285,7 @@ fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why
     }
     for workload in state.workloads.values().filter(|w| !is_shut(&state, w)) {
         let seen = optimus_core::view::workload(&state, workload, now);
-        // Beyond the wanted number nothing is left either.
+        // There must be no replicas beyond the desired number either.
         let (wanted, ready) = (seen.copies_wanted, state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32);
         if (seen.copies_ready, ready) != (wanted, wanted) {
             let (state, workload) = (state.clone(), workload.clone());
@@ -306,7 +307,8 @@ fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why
     said(format!("{what} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
 }
 
-/// Its release command failed, or was called off, and it never had a release that ran: there is nothing to run.
+/// Returns whether the workload has nothing to run: its release command failed or was cancelled, and no release has
+/// ever run.
 fn is_shut(state: &State, workload: &Workload) -> bool {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let has_step = state.release(&workload.key, workload.release).is_some_and(|r| r.spec.update.release.is_some());
@@ -322,7 +324,7 @@ fn copies_of(state: &State, key: &WorkloadKey) -> Vec<String> {
     state.allocs_of(key).map(|a| told(a)).collect()
 }
 
-/// Tries until it gives something or `limit` of virtual time is over.
+/// Retries `work` until it returns a value or `limit` of virtual time has passed.
 async fn patiently<T>(limit: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {

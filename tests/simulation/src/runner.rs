@@ -1,4 +1,4 @@
-//! Many seeds: one process each, a few at a time.
+//! Runs many seeds in parallel, one process each.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,25 +8,25 @@ use std::time::{Duration, Instant};
 
 use crate::run::Outcome;
 
-/// Longest a seed may take in real time; a run that does not end is a violation too.
+/// Real-time limit per seed. A run that does not finish is also a violation.
 const SEED_LIMIT: Duration = Duration::from_secs(120);
-/// Pause between two looks at the running processes.
+/// Interval between polls of the running processes.
 const LOOK: Duration = Duration::from_millis(3);
 
-/// What to run and how.
+/// Runs seeds in child processes.
 #[derive(Clone, Debug)]
 pub struct Runner {
     /// The `simulate` binary.
     pub binary: PathBuf,
     pub jobs: usize,
-    /// No seed is begun after so long.
+    /// No new seed is started after this time.
     pub time_limit: Option<Duration>,
     pub planted: Option<String>,
     /// Stop at the first seed with a violation.
     pub until_found: bool,
 }
 
-/// What many runs came to.
+/// Aggregated results of many runs.
 #[derive(Debug, Default)]
 pub struct Sum {
     pub seeds: u64,
@@ -64,15 +64,15 @@ struct Running {
 }
 
 impl Runner {
-    /// A runner of this very binary.
+    /// Creates a runner for the given `simulate` binary.
     pub fn new(binary: impl AsRef<Path>, jobs: usize) -> Self {
         Self { binary: binary.as_ref().to_owned(), jobs: jobs.max(1), time_limit: None, planted: None, until_found: false }
     }
 
-    /// Runs one seed in a process of its own.
+    /// Runs one seed in its own process.
     ///
     /// # Errors
-    /// When no process can be started.
+    /// Fails if the process cannot be started.
     pub fn one(&self, seed: u64) -> io::Result<Outcome> {
         let running = self.spawn(seed)?;
         Ok(wait(running))
@@ -90,10 +90,10 @@ impl Runner {
         Ok(Running { seed, child, output, since: Instant::now() })
     }
 
-    /// Runs `seeds`; `each` sees every outcome as it comes.
+    /// Runs `seeds` and calls `each` with every outcome as it arrives.
     ///
     /// # Errors
-    /// When no process can be started.
+    /// Fails if a process cannot be started.
     pub fn many(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Outcome)) -> io::Result<Sum> {
         let began = Instant::now();
         let mut sum = Sum::default();
@@ -131,7 +131,7 @@ impl Runner {
     }
 }
 
-/// Collects a process; one that does not end or tells nonsense is a violation of its own.
+/// Waits for a process and parses its outcome. A timeout or unparsable output counts as a violation.
 fn wait(mut running: Running) -> Outcome {
     let seed = running.seed;
     let failed = |what: String| Outcome { seed, violations: vec![what], ..Outcome::default() };

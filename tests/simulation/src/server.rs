@@ -1,5 +1,5 @@
-//! One server of the control plane, as a process that starts, is paused, and dies: the real Raft node, the real leader
-//! loop and the real store over a simulated disk, clock and network.
+//! A simulated control plane server, as a process that can start, pause and die. It runs the real Raft node, leader
+//! loop and store over a simulated disk, clock and network.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,12 +29,12 @@ use crate::entropy::Rng;
 use crate::invariants::Event;
 use crate::world::{World, part};
 
-/// The server that makes the cluster. All others join it and are given their ids then.
+/// ID of the server that initialises the cluster. The others get their IDs when they join.
 pub const FOUNDER: u64 = 1;
-/// Tasks of one server alive at once.
+/// Maximum number of live tasks per server.
 const TASKS_MAX: u64 = 2000;
 
-/// The timers of all simulated servers: short, so that a run holds many elections and snapshots.
+/// Returns the Raft tuning of simulated servers. Timers are short, so that a run contains many elections and snapshots.
 pub fn tuning() -> Tuning {
     Tuning {
         heartbeat: Duration::from_millis(100),
@@ -48,7 +48,7 @@ pub fn tuning() -> Tuning {
     }
 }
 
-/// What every server says of itself: the network here finds them by their ids.
+/// Returns the facts that every server announces. They can be identical, because this network routes by server ID.
 pub fn facts() -> ServerFacts {
     let text = || "server:1".to_owned();
     ServerFacts { name: text(), address: text(), api: text(), version: text(), level: LEVEL }
@@ -67,7 +67,7 @@ struct Inner {
     life: u64,
     hooks: Option<Arc<NodeHooks>>,
     process: Option<Process>,
-    /// A fault is armed that may end this life, or keep the next from starting.
+    /// A fault is armed that may kill this process or prevent the next from starting.
     excused: bool,
     refused: bool,
     retired: bool,
@@ -84,7 +84,7 @@ pub struct Process {
 
 impl Server {
     pub fn new(world: &World, id: u64) -> Arc<Self> {
-        let mut rng = Rng::new(world.seed, part::SERVERS + id * 10_000); // its lives have the numbers that follow
+        let mut rng = Rng::new(world.seed, part::SERVERS + id * 10_000); // each incarnation uses one of the following numbers
         let clock = SimClock::new(world.start, rng.range(0..400) as i64 - 200, rng.range(0..20_000) as i64 - 10_000);
         Arc::new(Self { id, disk: MemDisk::new(), clock, inner: Mutex::default() })
     }
@@ -93,12 +93,12 @@ impl Server {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The process, when it runs.
+    /// Returns the process, if it is running.
     pub fn process(&self) -> Option<Process> {
         self.lock().process.clone()
     }
 
-    /// Whether a process exists, also one that is still starting.
+    /// Returns whether a process exists, including one that is still starting.
     pub fn is_up(&self) -> bool {
         self.lock().hooks.is_some()
     }
@@ -107,7 +107,7 @@ impl Server {
         self.lock().hooks.clone()
     }
 
-    /// Switches the machine of one that is no server any more off for good.
+    /// Permanently shuts down a server that has left the cluster.
     pub fn retire(&self, world: &Arc<World>, why: &str) {
         let hooks = {
             let mut inner = self.lock();
@@ -123,17 +123,17 @@ impl Server {
         self.lock().retired
     }
 
-    /// Its disk is damaged and it said so.
+    /// Returns whether the server refused to start because its disk is corrupt.
     pub fn is_refused(&self) -> bool {
         self.lock().refused
     }
 
-    /// From now on until its next crash it may fail to start, or end.
+    /// Allows the server to exit or fail to start, until its next crash.
     pub fn excuse(&self) {
         self.lock().excused = true;
     }
 
-    /// Starts a process; returns at once.
+    /// Starts a process and returns immediately.
     pub fn start(self: &Arc<Self>, world: &Arc<World>) {
         let hooks = {
             let mut inner = self.lock();
@@ -156,7 +156,8 @@ impl Server {
             let _ = told.send(server.boot(&world, hooks).await);
         });
         tokio::spawn(async move {
-            // An error: it crashed while it started. It may have said so before its task was gone.
+            // An error means that the process crashed during startup. It may also have sent a result just before it
+            // died.
             let Ok(result) = started.await else { return };
             if hooks.dead.load(Ordering::Relaxed) {
                 return;
@@ -172,7 +173,7 @@ impl Server {
         });
     }
 
-    /// What a server does from its start on; the order of `server.rs` of the control plane, without its sockets.
+    /// Starts the server's components in the same order as the control plane's `server.rs`, without the sockets.
     async fn boot(self: &Arc<Self>, world: &Arc<World>, hooks: Arc<NodeHooks>) -> Result<(), String> {
         let env = Env {
             clock: Arc::new(self.clock.clone()),
@@ -195,7 +196,7 @@ impl Server {
         node.set_handler(leases.handler());
         self.lock().process = Some(Process { node: node.clone(), store: store.clone(), leases: leases.clone(), hooks: hooks.clone() });
         world.say(format!("s{} is up", self.id));
-        // The node never drops this token: a simulated server ends by dying.
+        // These tokens are never cancelled: a simulated server stops only by dying.
         spawn_in(hooks.clone(), leader::run(store.clone(), None, CancellationToken::new()));
         spawn_in(hooks.clone(), membership::run(store.clone(), node.clone(), CancellationToken::new()));
         let (server, seen) = (self.clone(), world.clone());
@@ -213,7 +214,7 @@ impl Server {
             let reason = fatal.fatal().await;
             world.say(format!("s{} must stop: {reason}", fatal.id()));
             world.fatal(fatal.id(), &reason);
-            // After a failed flush the kernel may have dropped any of the pages.
+            // After a failed flush, the kernel may have dropped any of the dirty pages.
             let seed = world.now();
             hooks.end(&world, Crash::Scattered { seed }, "exits");
         });
@@ -222,7 +223,7 @@ impl Server {
 }
 
 impl World {
-    /// A server said that it must stop: fine when its disk was made to fail, else a violation.
+    /// Handles a fatal error of a server. This is a violation unless a disk fault was injected.
     fn fatal(&self, server: u64, reason: &str) {
         let excused = self.server(server).is_some_and(|s| s.lock().excused);
         let damaged = self.checks(|c| c.model.server(server).damaged);
@@ -260,7 +261,7 @@ impl Spawn for InScope {
     }
 }
 
-/// The name of a variant. What is in it is not even written: it may be long.
+/// Returns the name of an enum variant without formatting its contents, which may be long.
 fn variant(value: &impl fmt::Debug) -> String {
     struct Name(String);
     impl fmt::Write for Name {
@@ -271,15 +272,15 @@ fn variant(value: &impl fmt::Debug) -> String {
         }
     }
     let mut name = Name(String::new());
-    let _ = fmt::write(&mut name, format_args!("{value:?}")); // it ends with an error where the name does
+    let _ = fmt::write(&mut name, format_args!("{value:?}")); // stops with an error at the end of the name
     name.0
 }
 
-/// Shows what a server applies to the invariants.
+/// Passes everything that a server applies to the invariants.
 struct Seen {
     world: Weak<World>,
     server: u64,
-    /// The state before the next proposal, with its index and how many were applied there.
+    /// The state before the next proposal, with its log index and the number of proposals applied at that index.
     state: Mutex<(State, u64, usize)>,
 }
 
@@ -311,7 +312,7 @@ impl Observer for Seen {
     }
 }
 
-/// The simulator's hold on one life of one server.
+/// The simulator's control over one incarnation of a server.
 pub struct NodeHooks {
     world: Weak<World>,
     server: Weak<Server>,
@@ -326,9 +327,9 @@ struct HookState {
     tasks: Vec<AbortHandle>,
     paused: bool,
     waiting: Vec<Waker>,
-    /// Steps of tasks left until the power fails, and what is left of the disk then.
+    /// Number of task steps until the power fails, and which unsynced writes then survive.
     crash_after: Option<(u64, Crash)>,
-    /// What is left of the disk when its armed power cut strikes.
+    /// The unsynced writes that survive when the disk's armed power failure strikes.
     on_power_loss: Crash,
 }
 
@@ -372,7 +373,7 @@ impl NodeHooks {
         Arc::new(SimDisk::new(server.disk.clone(), self.dead.clone(), on_power_loss))
     }
 
-    /// Ends this life: no task of it takes another step, and of its disk's unsynced writes only what `how` says is left.
+    /// Kills this incarnation. None of its tasks takes another step, and `how` decides which unsynced writes survive.
     pub fn end(self: &Arc<Self>, world: &Arc<World>, how: Crash, why: &str) {
         if self.dead.swap(true, Ordering::Relaxed) {
             return;
@@ -398,17 +399,17 @@ impl NodeHooks {
         world.see(&Event::Ended { server: self.id });
     }
 
-    /// Lets the power fail after so many more steps of its tasks.
+    /// Arms a power failure after `steps` more task steps.
     pub fn crash_after(&self, steps: u64, how: Crash) {
         self.lock().crash_after = Some((steps, how));
     }
 
-    /// What is left when [`MemDisk::power_off_after`] strikes.
+    /// Sets which writes survive when [`MemDisk::power_off_after`] strikes.
     pub fn on_power_loss(&self, how: Crash) {
         self.lock().on_power_loss = how;
     }
 
-    /// Stops all tasks from taking steps, or lets them.
+    /// Pauses or resumes all tasks.
     pub fn pause(&self, paused: bool) {
         if let Some(world) = self.world.upgrade() {
             world.disturb(self.id);
@@ -510,7 +511,7 @@ fn brief(what: &Stored) -> String {
     }
 }
 
-/// The clock of a server as the trait says it.
+/// Returns the server's monotonic time.
 pub fn monotonic(server: &Server) -> Duration {
     server.clock.monotonic()
 }

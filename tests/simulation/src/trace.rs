@@ -1,12 +1,12 @@
-//! What happened in a run: a hash of every event, and the last ones as text.
+//! The trace of a run: a hash of all events, and the most recent ones as text.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Lines kept to be shown beside a violation.
+/// Number of lines kept to show with a violation.
 const TAIL: usize = 60;
 
-/// The record of one run.
+/// The trace of one run.
 #[derive(Debug)]
 pub struct Trace {
     inner: Mutex<Inner>,
@@ -21,7 +21,7 @@ struct Inner {
 }
 
 impl Trace {
-    /// An empty record; `print`: every line goes to standard output as well.
+    /// Creates an empty trace. If `print` is set, every line also goes to standard output.
     pub fn new(print: bool) -> Self {
         Self { inner: Mutex::new(Inner { hash: 0xcbf2_9ce4_8422_2325, events: 0, tail: VecDeque::new() }), print }
     }
@@ -46,7 +46,7 @@ impl Trace {
         inner.tail.push_back(line);
     }
 
-    /// Hash and number of all lines so far.
+    /// Returns the hash and the number of all lines so far.
     pub fn summary(&self) -> (u64, u64) {
         let inner = self.lock();
         (inner.hash, inner.events)

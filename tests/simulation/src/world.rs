@@ -1,4 +1,5 @@
-//! One simulated world: servers, network, hosts and clients under one virtual clock, and everything seen of them.
+//! The simulated world: servers, network, hosts and clients under one virtual clock, and everything observed about
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,14 +18,14 @@ use crate::net::Net;
 use crate::server::Server;
 use crate::trace::Trace;
 
-/// An agent counts as heard all the time while it is not silent for longer. Of longer silences its server tells the leader.
+/// Longest gap between heartbeats that still counts as continuous. A server reports longer gaps to the leader.
 const GAP: Duration = Duration::from_millis(1500);
-/// A leader must know of a node that a server has heard for so long,
+/// The leader must know of a node whose heartbeats some server has received for this long.
 const HEARD_FOR: Duration = Duration::from_secs(8);
-/// if nothing has come between the two for so long.
+/// Time the server and the leader must also have been undisturbed for that rule to apply.
 const IN_TOUCH: Duration = Duration::from_secs(5);
 
-/// The numbers of the generators of each part of a run.
+/// Stream numbers of the random generators, one range per component of a run.
 pub mod part {
     pub const WORLD: u64 = 1;
     pub const NET: u64 = 2;
@@ -36,7 +37,7 @@ pub mod part {
     pub const ROUTER: u64 = 5000;
 }
 
-/// Everything of one run.
+/// All state of one run.
 pub struct World {
     pub seed: u64,
     pub start: Instant,
@@ -48,9 +49,9 @@ pub struct World {
     faults: Mutex<BTreeMap<&'static str, u64>>,
     reached: Mutex<BTreeMap<&'static str, u64>>,
     history: Mutex<Vec<Op>>,
-    /// Since when a server hears an agent all the time, and when it did last.
+    /// For each server and node, the start of the unbroken run of heartbeats and the time of the latest one.
     heard: Mutex<BTreeMap<(u64, NodeId), (Duration, Duration)>>,
-    /// When a server was last paused, cut off or let back, or began or ceased to lead.
+    /// The last time each server was paused, partitioned or reconnected, or gained or lost leadership.
     disturbed: Mutex<BTreeMap<u64, Duration>>,
     calm: AtomicBool,
     done: AtomicBool,
@@ -90,7 +91,7 @@ impl World {
         self.trace.line(format!("{:>9} {}", self.now(), line.as_ref()));
     }
 
-    /// Shows an event to all invariants.
+    /// Checks an event against all invariants.
     pub fn see(&self, event: &Event<'_>) {
         let found = lock(&self.checks).see(event);
         for violation in found {
@@ -98,23 +99,23 @@ impl World {
         }
     }
 
-    /// Looks into what the invariants know.
+    /// Runs a closure with access to the invariants and their model.
     pub fn checks<T>(&self, look: impl FnOnce(&mut Checks) -> T) -> T {
         look(&mut lock(&self.checks))
     }
 
-    /// Looks into the newest state that any server has applied, if there is one.
+    /// Runs a closure on the newest state that any server has applied, if there is one.
     pub fn newest<T>(&self, look: impl FnOnce(&State) -> T) -> Option<T> {
         self.checks(|c| c.model.newest().map(look))
     }
 
-    /// Counts an injected fault and tells of it.
+    /// Counts an injected fault and adds it to the trace.
     pub fn fault(&self, kind: &'static str, what: impl AsRef<str>) {
         *lock(&self.faults).entry(kind).or_default() += 1;
         self.say(format!("FAULT {kind} {}", what.as_ref()));
     }
 
-    /// Counts an injected fault that is too frequent to tell.
+    /// Counts an injected fault that is too frequent to trace.
     pub fn count(&self, kind: &'static str) {
         *lock(&self.faults).entry(kind).or_default() += 1;
     }
@@ -123,19 +124,19 @@ impl World {
         lock(&self.faults).clone()
     }
 
-    /// Counts something worth testing that came about by itself.
+    /// Counts a notable condition that arose without being injected.
     pub fn reach(&self, kind: &'static str) {
         *lock(&self.reached).entry(kind).or_default() += 1;
     }
 
-    /// What came about, and how often the invariants that depend on chance had something to judge.
+    /// Returns the counts of those conditions, and how often each chance-dependent invariant was exercised.
     pub fn reached(&self) -> BTreeMap<&'static str, u64> {
         let mut reached = lock(&self.reached).clone();
         reached.extend(lock(&self.checks).judged());
         reached
     }
 
-    /// After the heal nothing is injected any more.
+    /// Returns whether the faults have been healed. No more are injected after that.
     pub fn is_calm(&self) -> bool {
         self.calm.load(Ordering::Relaxed)
     }
@@ -144,7 +145,7 @@ impl World {
         self.calm.store(true, Ordering::Relaxed);
     }
 
-    /// The run is over; whoever looks ends.
+    /// Returns whether the run is over. Background tasks poll this to exit.
     pub fn is_done(&self) -> bool {
         self.done.load(Ordering::Relaxed)
     }
@@ -153,7 +154,7 @@ impl World {
         self.done.store(true, Ordering::Relaxed);
     }
 
-    /// Starts the machine of a server that never had one.
+    /// Creates and starts a server, unless it already exists.
     pub fn start_server(self: &Arc<Self>, id: u64) {
         if self.server(id).is_none() {
             let server = Server::new(self, id);
@@ -162,15 +163,15 @@ impl World {
         }
     }
 
-    /// Starts the machines of servers that were admitted: one that missed the answer asks again with its key, and is told its id.
-    /// Gives the ids of all servers of the cluster.
+    /// Starts all admitted servers and returns their IDs. This includes a server that missed the response: a real one
+    /// retries with its key and gets its ID.
     pub fn start_admitted(self: &Arc<Self>) -> BTreeSet<u64> {
         let admitted: BTreeSet<u64> = self.newest(|state| state.servers.keys().copied().collect()).unwrap_or_default();
         admitted.iter().for_each(|id| self.start_server(*id));
         admitted
     }
 
-    /// All servers that were not retired.
+    /// Returns all servers that have not been retired.
     pub fn servers(&self) -> Vec<Arc<Server>> {
         lock(&self.servers).values().filter(|s| !s.is_retired()).cloned().collect()
     }
@@ -187,7 +188,7 @@ impl World {
         lock(&self.hosts).clone()
     }
 
-    /// A server has heard an agent.
+    /// Records that a server received a heartbeat from a node.
     pub fn heard(&self, server: u64, node: NodeId) {
         let now = self.start.elapsed();
         let mut heard = lock(&self.heard);
@@ -198,12 +199,12 @@ impl World {
         *last = now;
     }
 
-    /// Something came between a server and others.
+    /// Records that a server's contact with the others was disturbed.
     pub fn disturb(&self, server: u64) {
         lock(&self.disturbed).insert(server, self.start.elapsed());
     }
 
-    /// A server that hears the node, so that the leader must know of it.
+    /// Returns a server whose view of the node's heartbeats must have reached the leader, if there is one.
     pub fn hearer(&self, leader: u64, node: NodeId) -> Option<u64> {
         let now = self.start.elapsed();
         let disturbed = lock(&self.disturbed).clone();
@@ -216,7 +217,7 @@ impl World {
         hears.map(|((server, _), _)| *server).find(|server| is_calm(leader) && is_in_touch(*server))
     }
 
-    /// What a server knew of agents dies with its process.
+    /// Drops a server's heartbeat records, which are lost with its process.
     pub fn forget_heard(&self, server: u64) {
         lock(&self.heard).retain(|(by, _), _| *by != server);
     }

@@ -1,6 +1,6 @@
-//! The bounded selection that CI runs: seeds, equal traces of equal seeds, and the seeds that once found a bug of ours.
+//! The bounded simulation suite that CI runs: a range of seeds, determinism of traces, and regression seeds.
 //!
-//! `scripts/test simulation` also replays the recorded seeds of the planted bugs.
+//! `scripts/test simulation` also replays the recorded seeds of the injected bugs.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;
@@ -10,9 +10,9 @@ use optimus_simulation::invariants::Checks;
 use optimus_simulation::planted::{BUGS, recorded, regressions};
 use optimus_simulation::runner::Runner;
 
-/// Seeds of the selection; `SIMULATE_SEEDS` sets another number.
+/// Number of seeds to run; `SIMULATE_SEEDS` overrides it.
 const SEEDS: u64 = 300;
-/// No seed is begun after so long.
+/// No new seed is started after this time.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
 
@@ -33,7 +33,7 @@ fn no_seed_violates_an_invariant() {
     }
     assert!(sum.bad.is_empty(), "seeds {:?} violate an invariant", sum.bad.iter().map(|o| o.seed).collect::<Vec<_>>());
     assert!(sum.seeds > 0, "no seed was run");
-    // Each kind of fault happened, or the selection proves less than it says.
+    // Every kind of fault must have occurred, or the suite covers less than it claims.
     let kinds = [
         "agent cut off",
         "blackout",

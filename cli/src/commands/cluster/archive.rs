@@ -1,4 +1,4 @@
-//! `optimus cluster archive`
+//! `optimus cluster archive`: verifies a Raft log archive against a snapshot.
 
 use std::path::PathBuf;
 
@@ -16,10 +16,10 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What `optimus server --archive-dir` wrote (repeatable: several servers' archives are read together)
+    /// Directory written by `optimus server --archive-dir` (repeatable: archives of several servers are read together)
     #[arg(value_name = "DIR", required = true)]
     dirs: Vec<PathBuf>,
-    /// The export the archive is to go on from
+    /// Snapshot that the archive continues from
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! Where locks and keys come from on the command line: files and prompts, never flags that others can see.
+//! Options for encryption keys and passphrases. Secrets come from files or prompts, never from flag values, which other
+//! users can see.
 
 use std::path::{Path, PathBuf};
 
@@ -14,9 +15,9 @@ use crate::error::{Exit, Failure};
 use crate::hidden;
 use crate::output::Terminal;
 
-/// Longest file of age identities.
+/// Maximum size of an age identity file.
 const IDENTITIES_MAX: usize = 64 << 10;
-/// Longest encrypted copy of a root key.
+/// Maximum size of an encrypted root key backup.
 const SEALED_MAX: usize = 64 << 10;
 
 /// `--recipient` and `--passphrase-file`
@@ -25,16 +26,16 @@ pub struct LockArgs {
     /// age recipient (age1...) to encrypt to (repeatable)
     #[arg(long = "recipient", short = 'r', value_name = "AGE1")]
     pub recipients: Vec<String>,
-    /// File with a passphrase to encrypt with, in its first line
+    /// Encrypt with the passphrase in the first line of this file
     #[arg(long, value_name = "FILE", conflicts_with = "recipients")]
     pub passphrase_file: Option<PathBuf>,
-    /// Ask for a passphrase to encrypt with
+    /// Prompt for a passphrase to encrypt with
     #[arg(long, conflicts_with_all = ["recipients", "passphrase_file"])]
     pub passphrase: bool,
 }
 
 impl LockArgs {
-    /// Recipients, or a passphrase; checked.
+    /// Returns the validated recipients or passphrase.
     pub fn given(&self, terminal: &Terminal) -> Result<(Vec<String>, Option<String>), Failure> {
         let passphrase = match &self.passphrase_file {
             Some(path) => Some(first_line(path)?),
@@ -68,16 +69,16 @@ impl LockArgs {
 /// `--identity` and `--passphrase-file`
 #[derive(Debug, Default, clap::Args)]
 pub struct KeyArgs {
-    /// File with the age identity (AGE-SECRET-KEY-1...) that opens the files
+    /// Decrypt with the age identity (AGE-SECRET-KEY-1...) in this file
     #[arg(long, short = 'i', value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// File with the passphrase that opens the files [default: asked for]
+    /// Decrypt with the passphrase in this file [default: prompt for it]
     #[arg(long, value_name = "FILE", conflicts_with = "identity")]
     passphrase_file: Option<PathBuf>,
 }
 
 impl KeyArgs {
-    /// Whether a file was named: without one, the key is asked for.
+    /// Returns whether a key file was specified. Without one, the user is prompted.
     pub fn is_given(&self) -> bool {
         self.identity.is_some() || self.passphrase_file.is_some()
     }
@@ -96,11 +97,11 @@ impl KeyArgs {
     }
 }
 
-/// What locks the root key's file of a server. Offline verbs find it in the environment.
+/// Source of the passphrase that encrypts a server's root key file. Offline commands read it from the environment.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Root key")]
 pub struct RootKeyArgs {
-    /// Command that prints the passphrase the root key's file is locked with; locks a file that is not yet
+    /// Command that prints the passphrase of the root key file; an unencrypted file is encrypted with it
     #[arg(
         long,
         value_name = "COMMAND",
@@ -109,13 +110,13 @@ pub struct RootKeyArgs {
         conflicts_with = "root_key_passphrase_file"
     )]
     root_key_command: Option<String>,
-    /// File with that passphrase in its first line: on another disk than the data, or a credential of systemd
+    /// File with that passphrase in its first line; use another disk than the data, or a systemd credential
     #[arg(long, value_name = "FILE", env = "OPTIMUS_ROOT_KEY_PASSPHRASE_FILE", hide_env_values = true)]
     root_key_passphrase_file: Option<PathBuf>,
 }
 
 impl RootKeyArgs {
-    /// As the environment says.
+    /// Reads the options from environment variables.
     pub fn from_env() -> Self {
         let given = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         RootKeyArgs {
@@ -124,7 +125,7 @@ impl RootKeyArgs {
         }
     }
 
-    /// Opens and locks root keys with it from now on, if there is any.
+    /// Sets the passphrase, if one is configured, that this process uses to decrypt and encrypt root keys.
     pub fn unlock(&self) -> Result<(), Failure> {
         let passphrase = match (&self.root_key_command, &self.root_key_passphrase_file) {
             (Some(line), _) => printed(line)?,
@@ -135,7 +136,7 @@ impl RootKeyArgs {
     }
 }
 
-/// The first line that a program prints.
+/// Runs a command line and returns the first line of its output.
 fn printed(line: &str) -> Result<Zeroizing<String>, Failure> {
     let failed = |why: String| Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(why);
     let argv = optimus_common::spec::parse_line(line).map_err(|why| failed(format!("--root-key-command: {why}")))?.argv();
@@ -150,7 +151,7 @@ fn printed(line: &str) -> Result<Zeroizing<String>, Failure> {
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-/// Reads a root key: the file itself, or a copy of it that `key` opens.
+/// Reads a root key from its own file, or from an encrypted backup that `key` decrypts.
 pub fn root_key(path: &Path, key: Option<&Key>) -> Result<RootKey, Failure> {
     let what = format!("cannot read the root key {}", path.display());
     RootKeyArgs::from_env().unlock()?;
@@ -176,7 +177,7 @@ fn first_line(path: &Path) -> Result<String, Failure> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Asks for a passphrase.
+/// Prompts for a passphrase.
 fn ask(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
     hidden::ask(prompt, terminal).map_err(|failure| failure.hint("name a file with --passphrase-file, or an age identity with --identity"))
 }

@@ -1,4 +1,4 @@
-//! `optimus cluster`
+//! `optimus cluster`: control plane membership, snapshots and disaster recovery.
 
 mod archive;
 pub(crate) mod keys;
@@ -37,68 +37,69 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Tell how the cluster is, in sentences
+    /// Show the health of the cluster
     #[command(before_help = "Examples:\n  optimus cluster status")]
     Status,
     /// List the servers
     #[command(before_help = "Examples:\n  optimus cluster members")]
     Members,
-    /// Make a token that lets a server join; it is shown once, and hands over the root key: keep it secret
+    /// Create a join token for a server; it is shown once and gives access to the root key, so keep it secret
     #[command(before_help = "Examples:\n  optimus cluster join-token > token.txt\n  optimus server --join \"$(cat token.txt)\"")]
     JoinToken {
-        /// How long it may be used [default: 1h, at most 30d]
+        /// Lifetime of the token [default: 1h, at most 30d]
         #[arg(long, value_name = "TIME")]
         ttl: Option<Span>,
-        /// How many servers may use it [default: 1]
+        /// Number of servers that can use the token [default: 1]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: Option<u32>,
     },
-    /// Join the cluster of a token: the same as `optimus server --join TOKEN`
+    /// Start a server and join a cluster; the same as `optimus server --join TOKEN`
     #[command(before_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 --advertise 10.0.0.6:7601")]
     Join {
-        /// Token of `optimus cluster join-token`
+        /// Token from `optimus cluster join-token`
         token: String,
         #[command(flatten)]
         server: Box<super::server::Args>,
     },
-    /// Let a server leave: it loses its vote, then its place, and its process ends
+    /// Remove a server: it loses its vote, then its membership, and its process exits
     #[command(before_help = "Examples:\n  optimus cluster leave --server 7")]
     Leave {
-        /// Id of the server (`optimus cluster members`)
+        /// Server ID (see `optimus cluster members`)
         #[arg(long, value_name = "ID")]
         server: u64,
     },
-    /// Hand leadership to another server; writes pause for some milliseconds
+    /// Transfer leadership to another server; writes pause for a few milliseconds
     #[command(before_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
     TransferLeader {
-        /// Id of the server that shall lead [default: the one with most of the log]
+        /// ID of the new leader [default: the server with the most complete log]
         #[arg(long, value_name = "ID")]
         to: Option<u64>,
     },
-    /// Replace the cluster's CA; both are trusted until nobody holds a certificate of the old one
+    /// Rotate the cluster CA; both CAs are trusted until no certificate from the old one is in use
     #[command(before_help = rotate_ca::EXAMPLES)]
     RotateCa(rotate_ca::Args),
-    /// Export the whole state as one encrypted file, or verify one
+    /// Export the cluster state to an encrypted snapshot file, or verify one
     #[command(before_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::Args),
-    /// Make the data directory of a new server from an export
+    /// Create the data directory of a new server from a snapshot
     #[command(before_help = restore::EXAMPLES)]
     Restore(restore::Args),
-    /// Let a restored cluster go on; `optimus cluster` tells what it will stop
+    /// Resume scheduling after a restore; `optimus cluster` shows what this will stop
     #[command(before_help = "Examples:\n  optimus cluster resume")]
     Resume,
-    /// Make the server of a data directory the only one of its cluster
+    /// Recover from quorum loss by making this server the only member of its cluster
     #[command(before_help = recover::EXAMPLES)]
     Recover(recover::Args),
-    /// Verify an archive and say what it holds
+    /// Verify a log archive and show the range it covers
     #[command(before_help = archive::EXAMPLES)]
     Archive(archive::Args),
-    /// Keep a copy of the root key, which exports do not hold, or replace it
+    /// Back up or rotate the root key, which snapshots do not contain
     #[command(before_help = root_key::EXAMPLES)]
     RootKey(root_key::Args),
 }
 
-/// The server to run instead of a request, for `cluster join`.
+/// Returns the server arguments for `cluster join`, which runs a server. Returns `args` unchanged for any other
+/// subcommand.
 pub fn server_to_join(args: Args) -> Result<super::server::Args, Args> {
     match args.what {
         Some(What::Join { token, server }) => Ok(server.joining(token)),
@@ -125,12 +126,12 @@ pub async fn run(args: Args, global: &Global, terminal: Terminal) -> Result<(), 
     }
 }
 
-/// The data directory of this host's server.
+/// Returns the given directory, or the default data directory of this host's server.
 fn server_dir(given: Option<PathBuf>) -> Result<PathBuf, Failure> {
     given.map_or_else(|| data_dir("server", true), Ok)
 }
 
-/// An error with its causes as a failure.
+/// Converts an error and its chain of causes to a [`Failure`].
 fn failed(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
     let mut failure = Failure::new(Exit::Failed, what).because(error.to_string());
     let mut cause = error.source();
@@ -142,7 +143,7 @@ fn failed(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
     failure
 }
 
-/// Asks for a `yes`, unless it was given.
+/// Prompts the user to type `yes`, unless `--yes` was passed.
 fn confirm(yes: bool, terminal: &Terminal, what: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());

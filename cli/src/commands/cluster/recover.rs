@@ -1,4 +1,4 @@
-//! `optimus cluster recover`
+//! `optimus cluster recover`: rebuilds a single-server cluster from one survivor after quorum loss.
 
 use std::path::PathBuf;
 
@@ -21,18 +21,18 @@ pub struct Args {
     /// Data directory of the stopped server [default: that of `optimus server`]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// host:port other servers will reach this one at [default: as before]
+    /// Address at which other servers will reach this one [default: unchanged]
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Root key, if the data directory has lost it
+    /// Root key file, if the data directory has lost its key
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     #[command(flatten)]
     key: KeyArgs,
-    /// Do not ask. A reachable majority is refused all the same
+    /// Do not prompt for confirmation. Recovery is still refused if a majority is reachable
     #[arg(long, short)]
     yes: bool,
-    /// Say what this server holds, change nothing
+    /// Show this server's state without changing anything
     #[arg(long)]
     dry_run: bool,
 }

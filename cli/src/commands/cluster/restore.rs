@@ -1,4 +1,4 @@
-//! `optimus cluster restore`
+//! `optimus cluster restore`: creates a server's data directory from a snapshot, with optional point-in-time recovery.
 
 use std::path::PathBuf;
 
@@ -19,35 +19,35 @@ pub const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The export to begin with (also a base-*.age of an archive)
+    /// Snapshot to restore (or a base-*.age file of an archive)
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Data directory of the new server; must not exist or be empty [default: that of `optimus server`]
+    /// Data directory of the new server; must be empty or not exist [default: that of `optimus server`]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     key: KeyArgs,
-    /// Root key of the cluster: the file itself, or the copy of `optimus cluster root-key export`
+    /// Root key of the cluster: the key file itself, or a backup from `optimus cluster root-key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
-    /// Archive to go on with behind the export (repeatable)
+    /// Log archive to replay on top of the snapshot (repeatable)
     #[arg(long = "archive", value_name = "DIR")]
     archives: Vec<PathBuf>,
-    /// Stop at the state of this log index
+    /// Stop replaying at this log index
     #[arg(long, value_name = "N", requires = "archives")]
     index: Option<u64>,
-    /// Stop at the state of this time, such as 2026-11-23T10:30:00Z
+    /// Stop replaying at this time, such as 2026-11-23T10:30:00Z
     #[arg(long, value_name = "TIME", requires = "archives", conflicts_with = "index", value_parser = time)]
     at: Option<Timestamp>,
-    /// host:port other servers will reach the new one at (its --agent-listen)
+    /// Address at which other servers will reach the new one (its --agent-listen)
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7601")]
     address: String,
-    /// Read and check everything, write nothing
+    /// Read and verify everything without writing
     #[arg(long)]
     dry_run: bool,
 }
 
-/// What was restored.
+/// Summary of a restore; also the `--json` output.
 #[derive(Serialize)]
 struct Answer {
     cluster: String,

@@ -1,4 +1,4 @@
-//! `optimus cluster root-key`
+//! `optimus cluster root-key`: exports or rotates the root key.
 
 use std::path::{Path, PathBuf};
 
@@ -25,19 +25,19 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Write an encrypted copy of the root key of this host's server; restore asks for it
+    /// Write an encrypted backup of the local server's root key, which a restore requires
     #[command(before_help = EXAMPLES)]
     Export {
-        /// File to write; replaced if it exists
+        /// Output file; overwritten if it exists
         #[arg(long, value_name = "FILE")]
         to: PathBuf,
-        /// Data directory of the server; it may be running [default: that of `optimus server`]
+        /// Data directory of the server, which may be running [default: that of `optimus server`]
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
         #[command(flatten)]
         lock: LockArgs,
     },
-    /// Replace the root key on all servers; exports and archives made before need the old one
+    /// Rotate the root key on all servers; earlier snapshots and archives still need the old key
     #[command(before_help = EXAMPLES)]
     Rotate,
 }

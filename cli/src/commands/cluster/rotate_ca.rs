@@ -1,4 +1,4 @@
-//! Replacing the cluster's CA: start it, watch it, push it on, take it back.
+//! `optimus cluster rotate-ca`: starts, watches, forces or aborts a CA rotation.
 
 use std::time::Duration;
 
@@ -16,23 +16,23 @@ pub(super) const EXAMPLES: &str = "Examples:
   optimus cluster rotate-ca --force           do not wait for the nodes named there
   optimus cluster rotate-ca --abort           take it back, until the new CA signs";
 
-/// Time between two looks of `--watch`.
+/// Polling interval of `--watch`.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Looks in a row that may fail: servers show new certificates meanwhile, and one may be restarting.
+/// Consecutive polls that may fail. Servers switch certificates during a rotation, and one may be restarting.
 const FAILURES_MAX: u32 = 30;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Follow the rotation to its end; one that is under way already is followed, too
+    /// Wait for the rotation to finish; if one is already in progress, follow it
     #[arg(long, conflicts_with_all = ["force", "abort"])]
     watch: bool,
-    /// How long both CAs are trusted at most, 1m to 90d [7d]; nodes that are away longer renew when they come back
+    /// Maximum time both CAs are trusted, 1m to 90d [default: 7d]; nodes that are offline longer renew when they return
     #[arg(long, value_name = "TIME")]
     overlap: Option<Span>,
-    /// Let the phase the rotation is in wait for no node any longer
+    /// Advance the current phase without waiting for the remaining nodes
     #[arg(long, conflicts_with_all = ["overlap", "abort"])]
     force: bool,
-    /// Give the rotation up; possible until the new CA signs
+    /// Abort the rotation; possible until the new CA starts signing
     #[arg(long, conflicts_with_all = ["overlap", "force"])]
     abort: bool,
 }
@@ -64,7 +64,7 @@ async fn look(session: &Session) -> Result<ClusterView, Failure> {
     Ok(view)
 }
 
-/// Says each change until the rotation is over; an error when it was given up.
+/// Prints each status change until the rotation ends. Fails if the rotation was aborted.
 async fn follow(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
     let (mut said, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
@@ -80,7 +80,7 @@ async fn follow(session: &Session, before: &ClusterView) -> Result<(), Failure> 
         };
         failures = 0;
         let Some(rotation) = &view.rotation else {
-            // The one we began may have been over before the first look.
+            // The rotation may have finished before the first poll.
             if to.map_or(view.ca == before.ca, |to| to != view.ca) {
                 return Err(Failure::new(Exit::Failed, "the rotation was given up")
                     .because(format!("CA {} signs as before", view.ca))

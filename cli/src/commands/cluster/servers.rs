@@ -1,4 +1,4 @@
-//! The servers: looking at them, letting them in and out, choosing the leader.
+//! Control plane membership commands: status, join tokens, removal, leadership transfer and resuming after a restore.
 
 use optimus_common::Span;
 use optimus_common::api::v1::{ActionAnswer, ClusterView, JoinTokenAnswer, JoinTokenRequest, ServerRole, TransferAnswer, TransferRequest};

@@ -1,4 +1,4 @@
-//! `optimus cluster snapshot`
+//! `optimus cluster snapshot`: exports the cluster state to an encrypted file, or verifies such a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -28,7 +28,7 @@ const WHAT: &str = "cannot export the state";
 pub struct Args {
     #[command(subcommand)]
     what: Option<What>,
-    /// File to write; replaced if it exists
+    /// Output file; overwritten if it exists
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -37,15 +37,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Read and check an export, and say what it holds
+    /// Verify a snapshot and summarise its contents
     #[command(before_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt --root-key root.key.age")]
     Verify {
-        /// The export
+        /// Snapshot file
         #[arg(value_name = "FILE")]
         file: PathBuf,
         #[command(flatten)]
         key: KeyArgs,
-        /// Root key to try, as `optimus cluster root-key export` or the server wrote it
+        /// Also check this root key: a server's key file, or a backup from `optimus cluster root-key export`
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
@@ -85,7 +85,7 @@ async fn take(to: Option<PathBuf>, lock: &LockArgs, global: &Global, terminal: T
     Ok(())
 }
 
-/// A file that appears under its name only when it is whole and on disk.
+/// A temporary file that is renamed to its final name only once it is complete and synced.
 struct Beside {
     file: File,
     path: PathBuf,
@@ -114,12 +114,12 @@ impl Beside {
 impl Drop for Beside {
     fn drop(&mut self) {
         if !self.done {
-            let _ = fs::remove_file(&self.path); // half an export is worth nothing
+            let _ = fs::remove_file(&self.path); // a partial snapshot is useless
         }
     }
 }
 
-/// What an export holds.
+/// Summary of a verified snapshot; also the `--json` output.
 #[derive(Serialize)]
 struct Verified {
     cluster: String,

@@ -1,4 +1,4 @@
-//! I1: a write that was acknowledged survives everything, with the answer that was given.
+//! I1: an acknowledged write survives every fault, with the response that the client received.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Monotonic applied index: a server applies entries in order while it runs, and none twice.
+//! Monotonic applied index: a running server applies entries in order, and none twice.
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,5 +1,5 @@
-//! I10: whatever somebody asked for and was answered has one row in the audit log, in the order in which it took effect, and
-//! the chain of the rows holds.
+//! I10: every request that got a response has exactly one audit record, in the order of application, and the hash chain
+//! of the records is intact.
 
 use optimus_common::ids::RequestId;
 use optimus_core::state::command::ACTED_SINCE;
@@ -9,9 +9,9 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct Audited {
-    /// Requests that took effect or were refused, once each.
+    /// Requests that were applied or rejected, each listed once.
     answered: Vec<RequestId>,
-    /// Up to here they are counted; other servers apply the same.
+    /// Position up to which requests have been counted. Other servers apply the same entries.
     seen: (u64, usize),
 }
 
@@ -24,7 +24,7 @@ impl Invariant for Audited {
         match *event {
             Event::Applied { index, n, proposal, before, after, .. } if (index, n) > self.seen => {
                 self.seen = (index, n);
-                // Before that version a cluster has no audit log.
+                // Clusters below this version have no audit log.
                 let tells = before.cluster.as_ref().is_some_and(|c| c.version >= ACTED_SINCE);
                 let fresh = |id: &RequestId| tells && !before.requests.contains_key(id) && after.requests.contains_key(id);
                 let request = proposal.request.as_ref().map(|(id, _)| *id).filter(fresh);
@@ -36,7 +36,7 @@ impl Invariant for Audited {
                 Ok(())
             }
             Event::End(end) => {
-                // One server's is enough: `converged` sees to it that all have the same.
+                // Checking one server is enough: `converged` ensures that all have the same state.
                 let Some((server, state)) = end.states.first_key_value() else { return Ok(()) };
                 if let Some(row) = state.audit.broken_at() {
                     return Err(format!("the chain of server {server} breaks at row {row}"));

@@ -1,4 +1,4 @@
-//! I11: nothing grows without bound: the log, snapshots, tables that are windows, tasks and messages under way.
+//! I11: nothing grows without bound: the log, snapshots, tables with a retention window, tasks and in-flight messages.
 
 use optimus_core::state::{EVENTS_KEPT, REQUESTS_KEPT};
 

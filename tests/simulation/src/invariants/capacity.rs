@@ -1,4 +1,4 @@
-//! I6: ports and memory promised on a node never exceed what it has.
+//! I6: the ports, memory and CPU reserved on a node never exceed its capacity.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct Capacity {
-    /// Up to here it was judged; other servers apply the same.
+    /// Position up to which entries have been checked. Other servers apply the same entries.
     judged: (u64, usize),
 }
 

@@ -1,4 +1,4 @@
-//! Monotonic commit index: what a server takes as committed never goes back while it runs.
+//! Monotonic commit index: a running server's commit index never decreases.
 
 use optimus_control_plane::raft::runtime::Stored;
 

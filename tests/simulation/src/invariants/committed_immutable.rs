@@ -1,4 +1,4 @@
-//! Committed immutable: an entry once committed is never another one, on any server.
+//! Committed immutable: a committed entry is never replaced or removed, on any server.
 
 use optimus_control_plane::raft::runtime::Stored;
 

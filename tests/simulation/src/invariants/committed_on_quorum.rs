@@ -1,4 +1,4 @@
-//! Committed on quorum: when a leader takes an entry as committed, a quorum of its voters holds it durably.
+//! Committed on quorum: when a leader commits an entry, a quorum of its voters has stored it durably.
 
 use optimus_control_plane::raft::runtime::Stored;
 
@@ -16,7 +16,7 @@ impl Invariant for CommittedOnQuorum {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let Event::Stored { server, what: Stored::Committed(upto) } = *event else { return Ok(()) };
         let known = model.server(server);
-        // Only the leader counts; and an entry already known as committed is not its decision.
+        // Check only the leader, and only entries that it is the first to commit.
         if !known.leads || model.committed.contains_key(&upto.index) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! After the heal all servers hold the same state.
+//! After all faults are healed, all servers have the same state.
 
 use super::{Event, Invariant};
 use crate::model::Model;

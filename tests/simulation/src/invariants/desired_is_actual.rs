@@ -1,4 +1,4 @@
-//! I3: after everything is healed, what runs is what should run, in bounded time.
+//! I3: within a bounded time after all faults are healed, the running processes match the desired state.
 
 use std::collections::BTreeSet;
 

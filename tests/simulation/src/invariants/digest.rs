@@ -1,4 +1,5 @@
-//! DESIGN 3.1: replaying the log from its beginning gives the state the servers hold; so does a snapshot and its tail.
+//! DESIGN 3.1: replaying the log from the start yields the state that the servers hold, and so does a snapshot plus the
+//! rest of the log.
 
 use optimus_core::state::State;
 
@@ -22,7 +23,7 @@ impl Invariant for Digest {
                 replayed.apply(*index, proposal.clone());
             }
             if at == half {
-                // From here on it is a restored one.
+                // Continue from a state restored from a snapshot.
                 replayed = State::from_bytes(&replayed.to_bytes()).map_err(|e| format!("a snapshot of {index} cannot be read: {e}"))?;
             }
         }

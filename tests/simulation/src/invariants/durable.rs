@@ -1,4 +1,4 @@
-//! What a store said is durable is there after a crash: entries, vote and snapshot.
+//! Entries, votes and snapshots that a store reported as durable survive a crash.
 
 use optimus_control_plane::raft::runtime::Stored;
 

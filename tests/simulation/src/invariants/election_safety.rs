@@ -1,5 +1,5 @@
-//! Election safety: a leader id (term and server) is led by one process only. openraft's leader ids carry the server, so
-//! what can go wrong is a server that leads again, after a restart, without a new election.
+//! Election safety: only one process leads under each leader ID (term and server). openraft's leader IDs include the
+//! server, so the remaining risk is a server that resumes leadership after a restart without a new election.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct ElectionSafety {
-    /// The life in which a server led in a term.
+    /// The incarnation in which each (term, server) pair led.
     led: BTreeMap<(u64, u64), u64>,
 }
 

@@ -1,5 +1,5 @@
-//! I7: the event stream has no gap, no duplicate, and never goes back, whichever servers a reader is given it by; and an
-//! event once written is never another one.
+//! I7: the event stream has no gaps or duplicates and never goes backwards, whichever servers a reader uses. An event
+//! never changes once written.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct EventsContiguous {
-    /// Where each reader stands.
+    /// Current position of each reader.
     readers: BTreeMap<u64, (u64, u32)>,
 }
 

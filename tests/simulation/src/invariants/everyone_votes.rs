@@ -1,4 +1,5 @@
-//! Everyone votes: after the heal no change of the voters is left half done, whoever began it, and every server has its vote.
+//! Everyone votes: after all faults are healed, no membership change is left incomplete, whichever leader started it,
+//! and every server is a voter.
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,5 +1,6 @@
-//! I9: no plan leaves fewer copies of a service serving than must. The rule is that of `core/src/tests/rollouts.rs`, where a plan
-//! meets the state it was made of; here anything may come between the two.
+//! I9: no plan reduces the serving replicas of a service below its required minimum. The rule is that of
+//! `core/src/tests/rollouts.rs`, where a plan is applied to the state it was computed from. Here the state can change
+//! in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,24 +14,24 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct HealthyMinimum {
-    /// Where the newest plan was applied.
+    /// Position at which the newest plan was applied.
     newest: (u64, usize),
-    /// Serving copies that plans took away from services which say how many may be missing.
+    /// Number of serving replicas that plans removed from services that set `max_unavailable`.
     taken: u64,
 }
 
-/// The copies that serve the slots of a workload, and which.
+/// Returns the serving allocations of a workload, with their slot index.
 fn serving(state: &State, workload: &Workload) -> BTreeMap<AllocId, u32> {
     let answers = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
     let serves = |a: &&Alloc| a.run && a.index < workload.copies && a.is_ready() && a.draining_since.is_none() && answers(a);
     state.allocs_of(&workload.key).map(|a| &**a).filter(serves).map(|a| (a.id, a.index)).collect()
 }
 
-/// What is wrong with what `plan` made of `before`, at `at`.
+/// Describes the violation, if applying `plan` to `before` at time `at` leaves too few replicas serving.
 fn too_few(before: &State, after: &State, workload: &Workload, plan: &Plan, at: Timestamp) -> Option<String> {
     let release = before.release(&workload.key, workload.release).filter(|r| r.spec.kind == Kind::Service)?;
     let (served, serve) = (serving(before, workload), serving(after, workload));
-    // What a drain stops at its deadline, a person has given up; routers are told first.
+    // By setting a drain deadline, the operator gave up the replicas that it stops. Routers are notified first.
     let is_over = |id: &&AllocId| {
         let node = before.allocs.get(*id).and_then(|a| before.nodes.get(&a.node));
         node.and_then(|n| n.drain.as_ref()?.deadline).is_some_and(|deadline| deadline <= at)
@@ -42,7 +43,8 @@ fn too_few(before: &State, after: &State, workload: &Workload, plan: &Plan, at: 
     let (copies, update) = (workload.copies, &release.spec.update);
     let least = match update.max_unavailable {
         Some(most) => copies.saturating_sub(most.at_most(copies)),
-        // Where nobody said how many may be missing, one may go even when fewer serve: it would never end otherwise.
+        // Without `max_unavailable`, one replica may stop even below the minimum; otherwise the rollout would never
+        // end.
         None => copies.saturating_sub(update.parallel).min(was.saturating_sub(1)),
     };
     (is < was.min(least)).then(|| format!("{is} of {copies} copies of {} serve, {least} must; {was} did", workload.key))
@@ -61,17 +63,17 @@ impl Invariant for HealthyMinimum {
         let Event::Applied { index, n, proposal, before, after, .. } = *event else { return Ok(()) };
         let Command::Plan(plan) = &proposal.command else { return Ok(()) };
         if plan.is_empty() {
-            return Ok(()); // it asks whether the log takes entries, also while a real plan is on its way
+            return Ok(()); // only probes whether the log accepts entries, possibly while a real plan is in flight
         }
         if (index, n) <= self.newest {
-            return Ok(()); // other servers apply the same
+            return Ok(()); // already checked when another server applied it
         }
         let last = std::mem::replace(&mut self.newest, (index, n));
         let changed = before.allocs.diff(&after.allocs).map(|change| match change {
             DiffItem::Add(_, row) | DiffItem::Remove(_, row) | DiffItem::Update { new: (_, row), .. } => &row.key,
         });
         let changed: BTreeSet<&WorkloadKey> = changed.collect();
-        // Of all others the same copies serve as before.
+        // All other workloads have the same serving replicas as before.
         let may_differ = |w: &Workload| changed.contains(&w.key) || !before.nodes.ptr_eq(&after.nodes);
         for workload in before.workloads.values().filter(|w| !w.stopped && may_differ(w)) {
             let release = before.release(&workload.key, workload.release);
@@ -80,8 +82,9 @@ impl Invariant for HealthyMinimum {
                 self.taken += serving(before, workload).keys().filter(|id| !left.contains_key(*id)).count() as u64;
             }
             let Some(what) = too_few(before, after, workload, plan, proposal.at) else { continue };
-            // A copy that failed on the way of the plan, or a release that came meanwhile, is not its doing: then it was right for a
-            // state since the plan before it, which the leader knew.
+            // A replica that failed while the plan was in flight, or a release that arrived meanwhile, is not the
+            // plan's fault. The plan passes if it was correct for any state since the previous plan, which the leader
+            // could have seen.
             let since =
                 model.canon.range(last.0..).flat_map(|(at, c)| c.states.iter().enumerate().map(move |(n, state)| ((*at, n), state)));
             let was_right = since.filter(|(place, _)| *place >= last).any(|(_, known)| {

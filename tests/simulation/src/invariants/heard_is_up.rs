@@ -1,4 +1,5 @@
-//! Heard is up: a node that some server hears all the time, and could tell the leader of, is not declared down.
+//! A node is never declared down while some server receives its heartbeats continuously and can report them to the
+//! leader.
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,4 +1,5 @@
-//! Leader append-only, and no holes: a leader never removes entries of its log, and every log grows at its end.
+//! Leader append-only, and no gaps: a leader never removes entries from its log, and every log grows contiguously at
+//! its end.
 
 use optimus_control_plane::raft::runtime::Stored;
 
@@ -17,7 +18,7 @@ impl Invariant for LeaderAppendOnly {
         match *event {
             Event::Stored { server, what: Stored::Truncating(from) } => {
                 let known = model.server(server);
-                // Its own vote being the newest says that it has not yet heard of another leader.
+                // If its newest vote is for itself, the server has not yet learned of another leader.
                 let own = known.vote.is_some_and(|(_, of, granted)| of == server && granted);
                 if known.leads && own && known.log.keys().next_back().is_some_and(|last| last >= from) {
                     return Err(format!("server {server} leads and removes its entries from {from} on"));

@@ -1,4 +1,4 @@
-//! Leader completeness: who is elected holds every entry that was committed before.
+//! Leader completeness: an elected leader has every entry that was committed in an earlier term.
 
 use super::{Event, Invariant};
 use crate::model::Model;

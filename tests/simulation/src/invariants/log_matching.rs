@@ -1,5 +1,5 @@
-//! Log matching: two logs that hold the same entry hold the same entry before it. Checked for each pair of neighbours, so
-//! by induction it holds for whole logs.
+//! Log matching: two logs that contain the same entry also agree on the entry before it. This is checked for each
+//! adjacent pair, so by induction it holds for whole logs.
 
 use optimus_control_plane::raft::runtime::Stored;
 
@@ -20,7 +20,7 @@ impl Invariant for LogMatching {
                 let known = model.server(server);
                 (server, entries, entries.first().and_then(|e| known.log.get(&e.index.checked_sub(1)?).copied()))
             }
-            // What a crash left.
+            // The log as recovered after a crash.
             Event::Stored { server, what: Stored::Opened { entries, purged, .. } } => (server, entries, purged.as_ref().map(|p| p.leader)),
             _ => return Ok(()),
         };

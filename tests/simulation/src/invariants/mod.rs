@@ -1,10 +1,11 @@
-//! What must hold, one property a file.
+//! The invariants of the simulation, one per file.
 //!
 //! ```text
-//! hooks, observer, clients, hosts --Event--> Checks --> each invariant looks (with the Model as it was before)
-//!                                              '------> the Model takes the event over
+//! hooks, observer, clients, hosts --Event--> Checks --> each invariant checks it (against the Model before the event)
+//!                                              '------> the Model applies the event
 //! ```
-//! The first eleven and `leader_append_only` are openraft's own list for its fuzzer; `durable` to `linearizable` are ours.
+//! The first eleven in [`Checks`] and `leader_append_only` come from openraft's own fuzzer; `durable` to `linearizable`
+//! are ours.
 
 mod acked_survives;
 mod applied_monotonic;
@@ -49,81 +50,83 @@ use optimus_core::state::{Applied, Proposal, State};
 use crate::history::Op;
 use crate::model::{Canon, Model};
 
-/// Something that happened.
+/// An event observed during the simulation.
 pub enum Event<'a> {
-    /// A server's store did something.
+    /// A server's Raft store performed an operation.
     Stored { server: u64, what: &'a Stored },
     /// A server became leader in a term.
     Leads { server: u64, term: u64 },
-    /// It leads no more.
+    /// A server stopped being leader.
     Follows { server: u64 },
-    /// A server process begins.
+    /// A server process started.
     Starts { server: u64 },
     /// A server process ended, for whatever reason.
     Ended { server: u64 },
-    /// The disk of a server was damaged on purpose.
+    /// A server's disk was corrupted deliberately.
     Damaged { server: u64 },
     /// A server refused to start.
     Refused { server: u64, reason: &'a str, expected: bool },
-    /// A server applied a proposal; `before` and `after` are its state.
+    /// A server applied a proposal; `before` and `after` are its states.
     Applied { server: u64, index: u64, n: usize, proposal: &'a Proposal, before: &'a State, after: &'a State },
-    /// A server's state was replaced by a snapshot's.
+    /// A server's state was replaced from a snapshot.
     Restored { server: u64, state: &'a State },
-    /// A client was told that its request is done.
+    /// A client received the response to its request.
     Acked { request: RequestId, answer: &'a Applied },
-    /// A copy's process began or ended on a simulated host.
+    /// An allocation's process started or ended on a simulated host.
     Process { node: NodeId, alloc: AllocId, ports: &'a [u16], runs: bool },
-    /// The leader applied that a node is down; `heard_by`: a server that hears it, and has been in touch with the leader.
+    /// The leader declared a node down. `heard_by` is a server that receives the node's heartbeats and has been in
+    /// contact with the leader.
     Lost { node: NodeId, heard_by: Option<u64> },
-    /// An agent took over the desired set of this generation and stops a copy by it.
+    /// An agent stopped an allocation because of the desired set of this generation.
     Stopped { node: NodeId, alloc: AllocId, generation: u64 },
-    /// A node was given the value of a secret with the desired set of this generation.
+    /// A node received the value of a secret in the desired set of this generation.
     Secret { node: NodeId, generation: u64, name: &'a str, value: &'a str },
-    /// A reader of the event stream was given these places, having seen all up to `after`.
+    /// A reader of the event stream received these positions, having seen everything up to `after`.
     Streamed { reader: u64, after: (u64, u32), places: &'a [(u64, u32)], upto: u64 },
-    /// Something countable has this size.
+    /// A measurement of a resource that must stay within `bound`.
     Size { what: &'static str, server: u64, size: u64, bound: u64 },
-    /// The run is over; what was found.
+    /// The run ended with this final state.
     End(&'a End),
 }
 
-/// The end of a run, after everything was healed and had time to settle.
+/// The final state of a run, after all faults were healed and the cluster had time to converge.
 #[derive(Debug, Default)]
 pub struct End {
-    /// State of each server that runs.
+    /// State of each running server.
     pub states: BTreeMap<u64, State>,
-    /// Processes that run, by node and copy.
+    /// Running processes, by node and allocation.
     pub processes: Vec<(NodeId, AllocId)>,
-    /// What had not settled in time, if anything.
+    /// Description of anything that did not converge in time.
     pub unsettled: Option<String>,
     /// Whether a write was accepted in time.
     pub writable: bool,
     pub history: Vec<Op>,
 }
 
-/// A property.
+/// A property that must hold throughout a run.
 pub trait Invariant: Send {
-    /// Its name, as printed.
+    /// Returns the name used in violation messages.
     fn name(&self) -> &'static str;
-    /// Looks at an event. `model` is as before it.
+    /// Checks an event. `model` is the state before the event.
     ///
     /// # Errors
-    /// What is wrong.
+    /// Returns a description of the violation.
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String>;
-    /// How often it had something to judge, where that is left to chance: over many runs it must not be never.
+    /// Returns how often the invariant was exercised, if that depends on chance. Over many runs, the total must not be
+    /// zero.
     fn judged(&self) -> Option<u64> {
         None
     }
 }
 
-/// All properties, and what they found.
+/// All invariants, the model they share, and the violations found.
 pub struct Checks {
     pub model: Model,
     invariants: Vec<Box<dyn Invariant>>,
     violations: Vec<String>,
 }
 
-/// Violations kept; one is enough to fail, a few help.
+/// Maximum number of violations kept. One fails the run, and a few help with debugging.
 const KEPT: usize = 5;
 
 impl Default for Checks {
@@ -167,7 +170,7 @@ impl Default for Checks {
 }
 
 impl Checks {
-    /// Shows an event to every invariant, then takes it over. Returns new violations.
+    /// Checks an event against every invariant, then applies it to the model. Returns the new violations.
     pub fn see(&mut self, event: &Event<'_>) -> Vec<String> {
         let mut found = Vec::new();
         for invariant in &mut self.invariants {
@@ -184,7 +187,7 @@ impl Checks {
         found
     }
 
-    /// Adds a violation that no invariant of ours words, such as a panic.
+    /// Records a violation that does not come from an invariant, such as a panic.
     pub fn add(&mut self, violation: String) {
         if self.violations.len() < KEPT {
             self.violations.push(violation);
@@ -200,7 +203,7 @@ impl Checks {
         self.invariants.iter().map(|i| i.name()).collect()
     }
 
-    /// See [`Invariant::judged`].
+    /// See [`Invariant::times_exercised`].
     pub fn judged(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.invariants.iter().filter_map(|i| Some((i.name(), i.judged()?)))
     }

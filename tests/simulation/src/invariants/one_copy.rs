@@ -1,6 +1,7 @@
-//! I4: a copy runs at most once, on one node, and no two copies hold one port of a host.
+//! I4: an allocation runs at most once, on one node, and no two allocations hold the same host port.
 //!
-//! No simulated workload is `exclusive`: the host here has no runner that keeps a lease. `tests/exclusive.rs` has real ones.
+//! No simulated workload is `exclusive`, because simulated hosts have no runner to hold a lease. `tests/exclusive.rs`
+//! tests real ones.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A node is believed about its own copies only.
+//! A node's status reports affect only its own allocations.
 
 use imbl::ordmap::DiffItem;
 use optimus_core::state::Command;

@@ -1,4 +1,4 @@
-//! I8: a node is given the secrets of the copies placed on it, in the versions their releases have, and nothing else.
+//! I8: a node receives only the secrets of the allocations placed on it, in the versions pinned by their releases.
 
 use optimus_core::state::{Alloc, SecretKey, State};
 
@@ -10,7 +10,7 @@ pub struct OwnSecrets {
     given: u64,
 }
 
-/// Whether a copy is to have this value under this name.
+/// Returns whether an allocation should receive this value for this secret name.
 fn asks_for(state: &State, alloc: &Alloc, name: &str, value: &str) -> Option<bool> {
     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.secrets.iter().any(|asked| asked == name))?;
     let secret = state.secrets.get(&SecretKey::of(&alloc.key, name))?;
@@ -28,7 +28,7 @@ impl Invariant for OwnSecrets {
             Event::Secret { node, generation, name, value } => {
                 self.given += 1;
                 let Some(state) = model.canon.range(..=generation).next_back().and_then(|(_, c)| c.states.last()) else { return Ok(()) };
-                // Looked for among all copies: the index of those of a node is a part of what is judged.
+                // Scan all allocations, because the per-node index is part of what is being checked.
                 let mut here = state.allocs.values().filter(|a| a.node == node && !a.has_ended());
                 if here.any(|a| asks_for(state, a, name, value) == Some(true)) {
                     Ok(())

@@ -1,4 +1,5 @@
-//! A copy is placed only into a slot without a copy of its release on a node that answers, however often a plan is proposed.
+//! An allocation is never placed in a slot that already has one of the same release on a reachable node, however often
+//! a plan is proposed.
 
 use imbl::ordmap::DiffItem;
 

@@ -1,4 +1,4 @@
-//! I2: a request id has its effect at most once, and every retry gets the first answer.
+//! I2: a request ID takes effect at most once, and every retry gets the first response.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct RequestOnce {
-    /// Where each request was first applied.
+    /// Position at which each request was first applied.
     first: BTreeMap<RequestId, (u64, usize)>,
     answers: BTreeMap<RequestId, Applied>,
 }

@@ -1,4 +1,5 @@
-//! A server starts again after any crash; only a damaged disk is refused, and then with the file and what to do.
+//! A server restarts after any crash. It may refuse only a corrupt disk, with an error that names the file and what to
+//! do.
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,4 +1,4 @@
-//! State machine safety: what one server applies at an index, every server applies there, with the same state after it.
+//! State machine safety: all servers apply the same command at each index, and reach the same state.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::model::Model;
 
 #[derive(Default)]
 pub struct StateMachineSafety {
-    /// Each server, and who applied the same before it.
+    /// For each server, an incremental comparison with the server that applied the entry first.
     twins: BTreeMap<u64, Twins>,
 }
 
@@ -26,7 +26,7 @@ impl Invariant for StateMachineSafety {
                     return Err(format!("server {server} applied another command {n} at {index}: {proposal:?}, others {other:?}"));
                 }
                 let Some(other) = canon.and_then(|c| c.states.get(n)) else {
-                    self.twins.insert(server, Twins::of(after)); // the first to apply it
+                    self.twins.insert(server, Twins::of(after)); // this server is the first to apply it
                     return Ok(());
                 };
                 if !self.twins.entry(server).or_default().are_equal(after, other) {
@@ -45,7 +45,7 @@ impl Invariant for StateMachineSafety {
     }
 }
 
-/// The first table that differs.
+/// Lists the tables that differ.
 fn difference(a: &optimus_core::state::State, b: &optimus_core::state::State) -> String {
     let tables = [
         ("nodes", a.nodes == b.nodes),

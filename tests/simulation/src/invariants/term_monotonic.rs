@@ -1,4 +1,4 @@
-//! Monotonic term: the term of a server never goes back, also not over a restart.
+//! Monotonic term: a server's term never decreases, even across a restart.
 
 use optimus_control_plane::raft::runtime::Stored;
 

@@ -1,5 +1,5 @@
-//! I5: an agent is made to stop a copy only where the state says so: not by a server that starts again and knows little yet, nor by a
-//! link that comes back. What an agent's own restart does is tested with real processes (`agent/tests`).
+//! I5: an agent is told to stop an allocation only if the state requires it, never because a restarted server is behind
+//! or a connection was re-established. Agent restarts are tested with real processes (`agent/tests`).
 
 use super::{Event, Invariant};
 use crate::model::Model;

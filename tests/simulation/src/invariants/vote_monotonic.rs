@@ -1,5 +1,5 @@
-//! Monotonic vote: a server's vote never goes back: not to a lower term, not to another candidate that does not
-//! supersede it, and not from granted to not granted except by our own guard at start.
+//! Monotonic vote: a server's vote never regresses to a lower term, to a candidate that does not supersede it, or from
+//! granted to not granted (except through our own guard at startup).
 
 use optimus_control_plane::raft::runtime::Stored;
 
