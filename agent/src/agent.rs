@@ -1,7 +1,7 @@
-//! One agent: what it is configured with, how it starts and how it ends.
+//! Agent configuration, startup and shutdown.
 //!
-//! Start-up order: lock the data directory, key, ledger, cgroups and drivers, facts, manager (which takes up what
-//! runs). Ending is the reverse. An agent that just ends, however, leaves every workload running.
+//! Startup order: data directory lock, ledger key, ledger, cgroups and drivers, node fingerprint, manager (which
+//! recovers existing runs). Shutdown is the reverse. An agent that exits or crashes leaves all workloads running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -46,50 +46,50 @@ use crate::placing;
 use crate::volumes;
 use crate::workloads::Workloads;
 
-/// Longest time a detaching agent waits for its own tasks: a start under way is finished first.
+/// Maximum time a detaching agent waits for its own tasks. A start in progress is allowed to finish.
 const DETACH_DEADLINE: Duration = Duration::from_secs(35);
 
-/// How far back the history of metrics reaches, and what it may take on disk.
+/// Retention period and disk budget of the metrics history.
 const METRICS_KEPT: Span = Span::secs(6 * 3600);
 const METRICS_BYTES_MAX: Bytes = Bytes::mib(256);
 
-/// What this node's copies run from, in the agent's data directory.
+/// Directory of the artifact cache, relative to the agent's data directory.
 const ARTIFACTS: &str = "artifacts";
-/// How often the host's load is told anew. Each change of it is a commit of the cluster.
+/// Interval between reports of the host's load average. Each change costs a cluster commit.
 const LOAD_EVERY: Duration = Duration::from_secs(300);
-/// What is installed on a host rarely changes, and looking costs a few programs started.
+/// Interval between toolchain scans. Installed tools rarely change, and a scan spawns several processes.
 const TOOLCHAINS_EVERY: Duration = Duration::from_secs(3600);
 
-/// What an agent is started with. Checked by [`Agent::start`].
+/// Agent settings. Validated by [`Agent::start`].
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
-    /// Everything the agent keeps; made if missing. One agent at a time.
+    /// Directory for all agent state, created if missing. Only one agent may use it at a time.
     pub data_dir: PathBuf,
     /// The `optimus-runner` binary.
     pub runner: PathBuf,
     /// First and last port of the dynamic range.
     pub ports: (u16, u16),
-    /// Start workloads even if a limit they ask for cannot be enforced, and say so in their status (`dev` without
-    /// root). Otherwise they are refused.
+    /// Start workloads even if a requested limit cannot be enforced, and report that in their status (`dev` without
+    /// root). If false, such workloads are rejected.
     pub allow_unenforced: bool,
-    /// Host user of workloads that name none. Unset: the agent's own user.
+    /// Host user for workloads that do not specify one. Defaults to the agent's own user.
     pub workload_user: Option<WorkloadUser>,
-    /// Address users and other hosts reach this node's workloads at.
+    /// Address at which users and other hosts reach this node's workloads.
     pub address: String,
-    /// Unset: the host's name.
+    /// Node name. Defaults to the host name.
     pub name: Option<String>,
-    /// Name of the cgroup directory that holds the workloads' groups. Two agents on a host need two.
+    /// Name of the parent cgroup of all workloads. Agents that share a host need different names.
     pub cgroup_owner: String,
-    /// Free labels of the node.
+    /// User-defined node labels.
     pub labels: BTreeMap<String, String>,
-    /// Play workloads instead of running them: no process is ever started, each does what the variable `MOCK` of its
-    /// spec says ([`crate::driver::script`]).
+    /// Simulate workloads instead of running them. No process is started; each workload follows the script in the
+    /// `MOCK` variable of its spec ([`crate::driver::script`]).
     pub mock: bool,
-    /// Socket of the container engine. Unset: Docker's or Podman's usual one, if there is one.
+    /// Socket of the container engine. Defaults to the standard Docker or Podman socket, if one exists.
     pub container_engine: Option<PathBuf>,
 }
 
-/// Why an agent does not start.
+/// Error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     #[error("invalid `{field}`: {why}")]
@@ -113,12 +113,12 @@ pub struct Agent {
     ctx: Arc<Context>,
     process: Arc<ProcessDriver>,
     container: Arc<ContainerDriver>,
-    /// Held for the agent's life.
+    /// Lock on the data directory, held for the lifetime of the agent.
     _lock: File,
 }
 
 impl Agent {
-    /// Starts the agent: what its ledger says runs or is found running before this returns.
+    /// Starts the agent. Allocations in the ledger are recovered or started before this returns.
     pub async fn start(config: AgentConfig, env: Env) -> Result<Agent, AgentError> {
         let AgentConfig {
             data_dir,
@@ -205,7 +205,7 @@ impl Agent {
         let facts = facts::gather(&stated, process.cgroup(), &[process.fingerprint(), container.fingerprint()], &Toolchains::new());
 
         let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_KEPT, bytes_max: METRICS_BYTES_MAX };
-        // Workloads run without being measured rather than not at all.
+        // A collector failure is not fatal: workloads then run without metrics.
         let metrics = Collector::start(history, SAMPLE_EVERY, Arc::clone(&env.clock))
             .inspect_err(|error| tracing::error!(%error, "nothing will be measured on this node"))
             .ok();
@@ -227,7 +227,7 @@ impl Agent {
             files: Arc::new(files),
             builds: Some(builds),
         });
-        // It stands in for processes: which nodes play is decided where they are started, never by a spec.
+        // The mock replaces the process driver. Only the agent's configuration can enable it, never a spec.
         let runs: Arc<dyn Driver> = if mock { Arc::new(Mock::new(ctx.env.clone())) } else { Arc::clone(&process) as _ };
         let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
         let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, facts, held).await;
@@ -241,8 +241,8 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Tells the control plane when the container engine comes or goes, when something is wrong with the host, and which
-    /// toolchains are here. Those are looked for beside everything else: no workload waits for them.
+    /// Spawns the task that reports container engine availability, node conditions and installed toolchains to the
+    /// control plane. The toolchain scan runs in the background, so no workload waits for it.
     fn keep_facts(&self, stated: Stated) {
         let (manager, process, container) = (Arc::clone(&self.manager), Arc::clone(&self.process), Arc::clone(&self.container));
         let (detach, leave) = (self.ctx.detach.clone(), self.ctx.leave.clone());
@@ -286,19 +286,19 @@ impl Agent {
         });
     }
 
-    /// What the link drives.
+    /// Returns the handler for requests from the control plane link.
     pub fn workloads(&self) -> Arc<dyn Workloads> {
         Arc::clone(&self.manager) as Arc<dyn Workloads>
     }
 
-    /// Deletes container images that were fetched for workloads and are not used, as the marks say; how many. It is
-    /// also done from time to time.
+    /// Deletes unused container images that were pulled for workloads, according to the given watermarks. Returns the
+    /// number deleted. Image garbage collection also runs periodically.
     pub async fn collect_images(&self, marks: Marks) -> usize {
         self.container.collect_images(marks).await
     }
 
-    /// Stops every workload, each with its own grace, kills what is left at `deadline`, and removes the cgroups.
-    /// They are wanted again at the next start. True if all ended by themselves in time.
+    /// Stops all workloads with their own grace periods, kills any that remain at `deadline`, and removes the cgroups.
+    /// The workloads stay in the desired set and restart with the next agent. Returns true if all exited in time.
     pub async fn stop_all(self, deadline: Duration) -> bool {
         self.ctx.leave.cancel();
         let in_time = self.joined(deadline).await;
@@ -306,12 +306,12 @@ impl Agent {
         self.process.remove_all().await;
         self.container.remove_all().await;
         let files = Arc::clone(&self.ctx.files);
-        let _ = tokio::task::spawn_blocking(move || files.place().sweep(&BTreeSet::new())).await; // what fails in it is logged there
+        let _ = tokio::task::spawn_blocking(move || files.place().sweep(&BTreeSet::new())).await; // errors are logged by the sweep
         self.container.close().await;
         self.joined(DETACH_DEADLINE).await && in_time
     }
 
-    /// Ends the agent and leaves every workload as it is; the next agent finds them.
+    /// Shuts down the agent and leaves all workloads running for the next agent to recover.
     pub async fn detach(self) {
         self.ctx.detach.cancel();
         if !self.joined(DETACH_DEADLINE).await {
@@ -320,6 +320,7 @@ impl Agent {
         self.container.close().await;
     }
 
+    /// Waits for the agent's tasks to finish. Returns false if `deadline` passes first.
     async fn joined(&self, deadline: Duration) -> bool {
         self.ctx.tasks.close();
         tokio::select! {
@@ -345,8 +346,8 @@ fn check(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), Age
     }
 }
 
-/// Makes the directories. Workloads of other users pass through them to their private ones, so they may be entered,
-/// not listed.
+/// Creates the data and allocation directories. Workloads that run as other users must traverse them to reach their
+/// private directories, so they are searchable but not listable.
 fn prepare(data_dir: &Path) -> Result<PathBuf, AgentError> {
     let file = |step, path: &Path| {
         let path = path.to_owned();
@@ -359,7 +360,7 @@ fn prepare(data_dir: &Path) -> Result<PathBuf, AgentError> {
     for dir in [data_dir, &allocs_dir] {
         crate::manager::make_dir(dir).map_err(file("create", dir))?;
     }
-    // Workloads see paths below it, from directories of their own.
+    // Must be absolute: workloads use paths below it from their own working directories.
     fs::canonicalize(&allocs_dir).map_err(file("find", &allocs_dir))
 }
 

@@ -1,8 +1,7 @@
-//! What is wrong with this host: a disk that is nearly full, memory that everything waits for, a clock that jumped, a container engine
-//! that has gone.
+//! Node conditions: low disk space, memory pressure, a clock jump, or an unavailable container engine.
 //!
-//! Pure but for [`sample`]. Each condition is raised at one level and cleared at a better one, and its words do not change
-//! meanwhile: every change costs the node a new session.
+//! Everything except [`sample`] is pure. Conditions have hysteresis, and their text stays constant while they are
+//! raised, because each change makes the node open a new session.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,32 +10,33 @@ use optimus_common::protocol::NodeCondition;
 use optimus_common::{Bytes, Timestamp};
 use procfs::Current;
 
-/// Pause between two looks.
+/// Interval between samples.
 pub const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Free part of the disk below which it is told, and from which it is well again, in thousandths.
+/// Free disk space, in thousandths: the condition is raised below the first value and cleared at the second.
 const DISK_FREE: (u64, u64) = (50, 70);
-/// Part of a minute in which all processes waited for memory, in percent: from which it is told, and below which not.
+/// Percentage of the last minute in which all processes stalled on memory: the condition is raised at the first value
+/// and cleared below the second.
 const MEMORY_STALLED: (f32, f32) = (10.0, 2.0);
-/// A clock that is set by less than this has only been kept right.
+/// Smallest clock change, in milliseconds, that counts as a jump rather than a routine correction.
 const JUMP_MIN: i64 = 5_000;
-/// So long a jump is told.
+/// How long a clock jump stays reported.
 const JUMP_TOLD: Duration = Duration::from_secs(600);
 
-/// What the host looks like at one moment.
+/// Host readings at one point in time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
     pub wall: Timestamp,
     pub monotonic: Duration,
     pub disk: Bytes,
     pub disk_free: Bytes,
-    /// Unset: the kernel does not say.
+    /// `None` if the kernel does not report memory pressure.
     pub memory_stalled: Option<f32>,
-    /// Whether the container engine answers; unset: there is no sign of one.
+    /// Whether the container engine responds. `None` if no engine was detected.
     pub engine: Option<bool>,
 }
 
-/// `engine` is for somebody else to say.
+/// Samples the host. The caller supplies the engine status.
 pub fn sample(data_dir: &Path, wall: Timestamp, monotonic: Duration, engine: Option<bool>) -> Sample {
     let (disk, disk_free) = rustix::fs::statvfs(data_dir)
         .map(|fs| (fs.f_blocks.saturating_mul(fs.f_frsize), fs.f_bavail.saturating_mul(fs.f_frsize)))
@@ -45,20 +45,21 @@ pub fn sample(data_dir: &Path, wall: Timestamp, monotonic: Duration, engine: Opt
     Sample { wall, monotonic, disk: Bytes(disk), disk_free: Bytes(disk_free), memory_stalled, engine }
 }
 
+/// Derives node conditions from successive samples.
 #[derive(Debug, Default)]
 pub struct Conditions {
     disk_full: bool,
     memory_pressure: bool,
-    /// There was an engine since the agent began.
+    /// Whether an engine has responded since the agent started.
     engine_seen: bool,
-    /// How far the wall clock was ahead of the monotonic one, in milliseconds.
+    /// Last offset of the wall clock from the monotonic clock, in milliseconds.
     offset: Option<i64>,
-    /// The last jump, and when it was.
+    /// Size and time of the last clock jump.
     jump: Option<(i64, Duration)>,
 }
 
 impl Conditions {
-    /// What is wrong now.
+    /// Processes a sample and returns the current conditions.
     pub fn look(&mut self, sample: Sample) -> Vec<NodeCondition> {
         let Sample { wall, monotonic, disk, disk_free, memory_stalled, engine } = sample;
         if disk.0 > 0 {

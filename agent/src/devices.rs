@@ -1,7 +1,8 @@
-//! Which devices a copy has, and which it is kept from.
+//! Determines which devices an allocation may and may not open.
 //!
-//! What its commands tell of a node's devices ([`crate::placing`]) is all that is managed: a copy may open the files of
-//! those it was given, no copy the files of others, and what nobody offers is as open as the host leaves it.
+//! Only devices discovered through the node configuration ([`crate::node_config`]) are managed. An allocation may open
+//! the files of its assigned devices, but not those of other managed devices. Unmanaged devices keep the host's
+//! permissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,14 +16,14 @@ use crate::isolation::DeviceNode;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Devices(Vec<DeviceGroup>);
 
-/// What one copy gets.
+/// Device access of one allocation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Share {
-    /// Device files it may open, in the order they were given.
+    /// Device files the allocation may open, in assignment order.
     pub paths: Vec<String>,
-    /// What tells it which they are.
+    /// Environment variables that identify the assigned devices.
     pub env: BTreeMap<String, String>,
-    /// Devices of this node that it must not open.
+    /// Managed devices that the allocation must not open.
     pub kept_from: BTreeSet<DeviceNode>,
 }
 
@@ -31,7 +32,8 @@ impl Devices {
         Devices(groups)
     }
 
-    /// The share of a copy. The error says which device is not here; it is for people.
+    /// Resolves the assigned devices of an allocation. The error is a user-facing message that names the missing
+    /// device.
     pub fn share(&self, given: &[GivenDevice]) -> Result<Share, String> {
         let mut share = Share::default();
         let (mut by_kind, mut nvidia) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
@@ -62,7 +64,7 @@ impl Devices {
         for path in &share.paths {
             allowed.insert(DeviceNode::of(Path::new(path)).map_err(|error| format!("device file {path}: {error}"))?);
         }
-        // A file that is not there now cannot be opened either.
+        // Missing device files need no deny rule: they cannot be opened anyway.
         let managed = self.0.iter().flat_map(|group| group.paths.values().flatten());
         share.kept_from = managed.filter_map(|path| DeviceNode::of(Path::new(path)).ok()).filter(|node| !allowed.contains(node)).collect();
         Ok(share)
@@ -73,7 +75,7 @@ fn kind_of(group: &DeviceGroup) -> String {
     format!("{}/{}/{}", group.vendor, group.kind, group.name)
 }
 
-/// `gpu` as part of a variable's name.
+/// Converts a device kind such as `gpu` to part of an environment variable name.
 fn variable(kind: &str) -> String {
     kind.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
@@ -105,7 +107,7 @@ mod tests {
         assert_eq!(share.paths, ["/dev/zero", "/dev/tty"]);
         assert_eq!(share.env["OPTIMUS_DEVICE_GPU_X"], "/dev/zero,/dev/tty");
         assert_eq!(share.env["NVIDIA_VISIBLE_DEVICES"], "a");
-        // What both share is not kept from who has one of them.
+        // A file shared by both devices is allowed for the holder of either.
         assert_eq!(share.kept_from, [DeviceNode { block: false, major: 1, minor: 7 }].into());
         let nothing = devices.share(&[]).unwrap();
         assert_eq!((nothing.paths.len(), nothing.env.len(), nothing.kept_from.len()), (0, 0, 3));

@@ -1,4 +1,4 @@
-//! What this node says of itself.
+//! Node fingerprinting: collects the hardware, OS and driver facts that the node reports to the control plane.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,21 +12,22 @@ use crate::driver::Fingerprint;
 use crate::launcher::toolchains::Toolchains;
 use crate::placing::Placing;
 
-/// What the agent's configuration says of the node.
+/// Node properties that come from the agent's configuration rather than from detection.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stated {
-    /// Unset: the host's name.
+    /// Node name. Defaults to the host name.
     pub name: Option<String>,
     pub address: String,
     pub ports: (u16, u16),
     pub labels: BTreeMap<String, String>,
-    /// Directory of the agent's data, on the disk that workloads use.
+    /// The agent's data directory, which is on the disk that workloads use.
     pub data_dir: PathBuf,
-    /// What the operator says of placement: pool, reserves, devices.
+    /// The operator's node configuration: pool, reservations and devices.
     pub placing: Placing,
 }
 
-/// Reads the facts of this host. What cannot be read is left empty and logged: a node with odd facts is better than none.
+/// Collects the facts of this host. Unreadable values are logged and left empty, because a node with incomplete facts
+/// is better than none.
 pub fn gather(stated: &Stated, cgroup: &str, drivers: &[Fingerprint], tools: &Toolchains) -> NodeFacts {
     let Stated { name, address, ports, labels, data_dir, placing } = stated;
     let host = rustix::system::uname();
@@ -61,7 +62,7 @@ pub fn gather(stated: &Stated, cgroup: &str, drivers: &[Fingerprint], tools: &To
     }
 }
 
-/// What rules of placement may look at, beside what every node has.
+/// Returns the attributes that placement constraints can match, in addition to the standard node fields.
 fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[Fingerprint]) -> BTreeMap<String, String> {
     let text = |value: &std::ffi::CStr| value.to_string_lossy().into_owned();
     let mut found = BTreeMap::from([
@@ -82,7 +83,7 @@ fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[Fingerprint
     found
 }
 
-/// `os.name` (`debian`) and `os.version` (`12`) of an os-release file.
+/// Extracts `os.name` (`debian`) and `os.version` (`12`) from an os-release file.
 fn os_release(text: &str) -> impl Iterator<Item = (String, String)> + '_ {
     text.lines().filter_map(|line| {
         let (key, value) = line.split_once('=')?;
@@ -95,11 +96,11 @@ fn os_release(text: &str) -> impl Iterator<Item = (String, String)> + '_ {
     })
 }
 
-/// Size of the disk that holds the agent's data, and what is free of it for others than root.
+/// Returns the size of the disk that holds `dir`, and the space available to non-root users.
 fn disk(dir: &Path) -> (Bytes, Bytes) {
     match rustix::fs::statvfs(dir) {
         Ok(fs) => {
-            // Free space changes all the time: in whole GiB the facts stay the same for longer.
+            // Round free space down to whole GiB, so that the facts change less often.
             let free = fs.f_bavail.saturating_mul(fs.f_frsize);
             (Bytes(fs.f_blocks.saturating_mul(fs.f_frsize)), Bytes(free >> 30 << 30))
         }
@@ -110,14 +111,14 @@ fn disk(dir: &Path) -> (Bytes, Bytes) {
     }
 }
 
-/// The last minute's load in thousandths of the cores, in steps.
+/// Returns the one-minute load average in thousandths of total CPU capacity, rounded down to `LOAD_STEP`.
 pub fn load() -> u16 {
     let Ok(average) = procfs::LoadAverage::current() else { return 0 };
     let thousandths = f64::from(average.one) * 1_000_000.0 / f64::from(cores().0.max(1));
     (thousandths.clamp(0.0, 1000.0) as u16) / LOAD_STEP * LOAD_STEP
 }
 
-/// Changes at each boot of the host; empty if it cannot be read, which equals no recorded one.
+/// Returns the id that changes at each boot. Empty if unreadable, which is treated like no recorded id.
 pub fn boot_id() -> String {
     match procfs::sys::kernel::random::boot_id() {
         Ok(id) => id.trim().to_owned(),
@@ -129,7 +130,7 @@ pub fn boot_id() -> String {
 }
 
 fn cores() -> Millicores {
-    // Not those of the machine but those this process may use: an agent in a container has fewer.
+    // Count the cores this process may use, not the machine's: an agent in a container may have fewer.
     match std::thread::available_parallelism() {
         Ok(cores) => Millicores(u32::try_from(cores.get()).unwrap_or(u32::MAX / 1000).saturating_mul(1000)),
         Err(error) => {

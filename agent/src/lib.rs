@@ -1,6 +1,6 @@
-//! The agent: makes what the control plane decided true on one host.
+//! The node agent: runs the allocations that the control plane assigns to one host.
 //!
-//! It never decides placement, and never needs the control plane to keep what runs running.
+//! The agent never makes placement decisions, and it keeps workloads running while the control plane is unreachable.
 
 pub mod agent;
 pub mod alloc;

@@ -1,4 +1,4 @@
-//! NVIDIA's devices, as their own library tells of them. It is looked for at run time: no host needs it to build or run.
+//! Detects NVIDIA GPUs through NVML. The library is loaded at run time, so no host needs it to build or run the agent.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
@@ -7,19 +7,19 @@ use std::path::Path;
 use optimus_common::Bytes;
 use optimus_common::protocol::DeviceGroup;
 
-/// Where the driver installs its library.
+/// Name of the library that the driver installs.
 pub const LIBRARY: &str = "libnvidia-ml.so.1";
-/// Most devices asked for.
+/// Maximum number of devices queried.
 const DEVICES_MAX: u32 = 64;
-/// Room for a text, as the library's own documentation gives it.
+/// Size of string buffers, as given in the NVML documentation.
 const TEXT_MAX: usize = 96;
-/// Device files every user of a GPU needs beside the GPU's own.
+/// Device files that every GPU user needs in addition to the GPU's own.
 const SHARED: [&str; 3] = ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
 
-/// Why nothing is known of NVIDIA's devices.
+/// Failure to query NVML.
 #[derive(Debug, thiserror::Error)]
 pub enum NvmlError {
-    /// Most hosts have none.
+    /// The library is not installed, as on most hosts.
     #[error("{library} cannot be loaded: {why}")]
     NotThere { library: String, why: String },
     #[error("the library has no function {0}")]
@@ -38,17 +38,17 @@ struct Memory {
     used: u64,
 }
 
-/// The opened library. Never closed: it may have threads of its own.
+/// The loaded library. It is never closed, because it may have its own threads.
 struct Library(Handle);
 
 impl Library {
     fn open(name: &str) -> Result<Library, NvmlError> {
         let failed = |why: String| NvmlError::NotThere { library: name.to_owned(), why };
         let path = CString::new(name).map_err(|_| failed("the name holds a NUL".into()))?;
-        // SAFETY: a NUL-terminated path. The library's initialisers run: it is the driver's own, or what a test gives.
+        // SAFETY: the path is NUL-terminated. The library's initializers run; it is the driver's own, or a test's.
         let handle = unsafe { libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
         if handle.is_null() {
-            // SAFETY: dlerror gives a NUL-terminated text of this thread, or null.
+            // SAFETY: `dlerror` returns a thread-local NUL-terminated string, or null.
             let why = unsafe {
                 let text = libc::dlerror();
                 if text.is_null() { "unknown".to_owned() } else { CStr::from_ptr(text).to_string_lossy().into_owned() }
@@ -70,7 +70,7 @@ impl Library {
         if found.is_null() {
             return Err(NvmlError::NoFunction(name));
         }
-        // SAFETY: a function pointer has the size of a pointer, checked above; its type is the caller's promise.
+        // SAFETY: `F` has the size of a pointer, as checked above, and the caller guarantees its type.
         Ok(unsafe { std::mem::transmute_copy::<Handle, F>(&found) })
     }
 }
@@ -79,7 +79,7 @@ fn checked(function: &'static str, code: c_int) -> Result<(), NvmlError> {
     if code == 0 { Ok(()) } else { Err(NvmlError::Refused { function, code }) }
 }
 
-/// Calls a function that fills in a text.
+/// Calls an NVML function that fills a string buffer.
 fn text(function: &'static str, ask: impl Fn(*mut c_char, c_uint) -> c_int) -> Result<String, NvmlError> {
     let mut buffer = [0u8; TEXT_MAX];
     // The last byte stays zero, whatever the library writes.
@@ -87,14 +87,14 @@ fn text(function: &'static str, ask: impl Fn(*mut c_char, c_uint) -> c_int) -> R
     Ok(CStr::from_bytes_until_nul(&buffer).map(|text| text.to_string_lossy().into_owned()).unwrap_or_default())
 }
 
-/// `NVIDIA A100-SXM4-80GB` as a rule may name it: `a100-sxm4-80gb`.
+/// Normalizes a model name for use in constraints: `NVIDIA A100-SXM4-80GB` becomes `a100-sxm4-80gb`.
 fn model(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     let name = name.strip_prefix("nvidia ").unwrap_or(&name);
     name.chars().map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' }).collect()
 }
 
-/// Asks the library for all devices. Blocking, and as slow as the driver.
+/// Queries all devices. Blocks for as long as the driver takes.
 pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
     type Plain = unsafe extern "C" fn() -> c_int;
     type Count = unsafe extern "C" fn(*mut c_uint) -> c_int;
@@ -159,7 +159,7 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
 mod tests {
     use super::*;
 
-    /// Two A100 and a T4, in the words of nvml.h.
+    /// A fake NVML with two A100s and one T4.
     const FAKE: &str = r#"
         #include <string.h>
         static int up = 0;
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(groups.iter().map(|g| (g.name.as_str(), g.ids.len())).collect::<Vec<_>>(), [("a100-sxm4-80gb", 2), ("tesla-t4", 1)]);
         assert_eq!((groups[0].ids[1].as_str(), groups[0].paths["GPU-1"][0].as_str()), ("GPU-1", "/dev/nvidia1"));
         assert_eq!((groups[1].attributes["memory"].as_str(), groups[1].attributes["driver"].as_str()), ("15G", "550.54.15"));
-        // Asked again, it is up again.
+        // A second query initializes the library again.
         assert_eq!(devices(&library).unwrap(), groups);
     }
 

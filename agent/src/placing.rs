@@ -1,21 +1,21 @@
-//! What the operator says of this node for placement, in `node.toml` of the agent's data directory:
+//! The operator's node configuration, in `node.toml` in the agent's data directory:
 //!
 //! ```toml
 //! pool = "gpu"
 //! labels = { zone = "a", disk = "ssd" }
 //! reserved = { cpu = 0.5, memory = "1G", disk = "10G" }
-//! devices = [["/usr/local/lib/optimus/nvidia-devices"]]   # commands that print a JSON list of groups of devices
+//! devices = [["/usr/local/lib/optimus/nvidia-devices"]]   # commands that print a JSON list of device groups
 //! ```
 //!
-//! GPUs of NVIDIA are found without a command, by the driver's own library; `nvidia = false` leaves them out, and
-//! `nvidia = "/path/libnvidia-ml.so.1"` says where it is.
+//! NVIDIA GPUs are detected without a command, through the driver's library. `nvidia = false` disables this, and
+//! `nvidia = "/path/libnvidia-ml.so.1"` sets the library's path.
 //!
-//! `[build]` is what every build on this node is given: see [`crate::builds::Settings`].
+//! `[build]` holds the settings for every build on this node: see [`crate::builds::Settings`].
 //!
-//! `[backup.directories]` says which directories of the host backups of a project may hold, with all that is below:
+//! `[backup.directories]` lists the host directories, including their subdirectories, that each project may back up:
 //! `shop = ["/srv/shop"]`.
 //!
-//! A command that fails, hangs or prints something else costs its devices, never the agent's start.
+//! If a device command fails, hangs or prints invalid output, its devices are not offered, but the agent still starts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,6 +37,7 @@ const COMMANDS_MAX: usize = 8;
 const OUTPUT_MAX: u64 = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The parsed `node.toml`, with the detected devices.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Placing {
     pub pool: Option<Name>,
@@ -47,7 +48,7 @@ pub struct Placing {
     pub backup: Backup,
 }
 
-/// What backups may do here.
+/// The `[backup]` section.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
@@ -66,7 +67,7 @@ struct File {
     backup: Backup,
 }
 
-/// Whether GPUs of NVIDIA are offered, and by which library they are found.
+/// The `nvidia` key: whether NVIDIA GPUs are offered, or the path of the library that detects them.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum Nvidia {
@@ -80,7 +81,7 @@ impl Default for Nvidia {
     }
 }
 
-/// [`HostReserve`] as people write it.
+/// [`HostReserve`] as written in `node.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Reserved {
@@ -95,7 +96,7 @@ fn size<'de, D: serde::Deserializer<'de>>(d: D) -> Result<Bytes, D::Error> {
     String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
 }
 
-/// Reads the file and asks its commands. Without a file nothing is said.
+/// Reads `node.toml` and runs its device commands. A missing file yields the defaults.
 pub async fn read(data_dir: &Path) -> io::Result<Placing> {
     let text = match std::fs::read_to_string(data_dir.join("node.toml")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -124,7 +125,7 @@ pub async fn read(data_dir: &Path) -> io::Result<Placing> {
     Ok(Placing { pool, labels, reserved: HostReserve { cpu, memory, disk }, devices, build, backup })
 }
 
-/// What the driver's library tells. A driver that hangs costs its devices, and a thread.
+/// Detects GPUs through NVML. If the driver hangs, its devices are not offered and a thread leaks.
 async fn gpus(nvidia: Nvidia) -> Vec<DeviceGroup> {
     let (library, asked_for) = match nvidia {
         Nvidia::On(false) => return vec![],
@@ -141,7 +142,7 @@ async fn gpus(nvidia: Nvidia) -> Vec<DeviceGroup> {
     vec![]
 }
 
-/// Runs one command and reads its answer.
+/// Runs one device command and parses its output.
 async fn ask(command: &[String]) -> io::Result<Vec<DeviceGroup>> {
     let (program, args) = command.split_first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"))?;
     let mut child = tokio::process::Command::new(program)

@@ -1,5 +1,5 @@
-//! What tests share that start real agents: a real clock, real randomness, the runtime's spawn, small specs, and numbers that no
-//! two of them have at a time.
+//! Shared helpers for tests that start real agents: a real clock, entropy and spawner, small specs, and machine-wide
+//! unique numbers and ports.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,7 +21,7 @@ use optimus_common::units::{Bytes, Millicores};
 
 struct Real {
     began: Instant,
-    /// So many milliseconds its wall clock is ahead.
+    /// Offset of the wall clock, in milliseconds.
     ahead: Arc<AtomicI64>,
 }
 
@@ -50,18 +50,18 @@ impl Spawn for Real {
     }
 }
 
-/// An environment of the real host.
+/// Returns an environment backed by the real host.
 pub fn test_env() -> Env {
     env_ahead(Arc::default())
 }
 
-/// One whose wall clock is so many milliseconds ahead, which may change.
+/// Returns an environment whose wall clock is `ahead` milliseconds ahead. The offset can be changed later.
 pub fn env_ahead(ahead: Arc<AtomicI64>) -> Env {
     let real = Arc::new(Real { began: Instant::now(), ahead });
     Env { clock: Arc::clone(&real) as _, entropy: Arc::clone(&real) as _, spawn: real }
 }
 
-/// A service that runs `argv`, with limits that are no hindrance and no health check.
+/// Returns a service spec that runs `argv`, with generous limits and no health check.
 pub fn spec(argv: &[&str]) -> WorkloadSpec {
     WorkloadSpec {
         kind: Kind::Service,
@@ -105,7 +105,7 @@ pub fn probe(check: Check) -> Probe {
     Probe { check, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 2 }
 }
 
-/// Copy `n` of `p/dev/web` with this spec and no ports.
+/// Returns allocation `n` of `p/dev/web`, with this spec and no ports.
 pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
     let name = |s: &str| Name::new(s).expect("a fixed, valid name");
     DesiredAlloc {
@@ -119,13 +119,13 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
     }
 }
 
-/// Waits until a program that was just written can be run, by running it.
+/// Waits until a newly written program can be executed, by executing it.
 ///
-/// A process that another test is starting has open what was being written here, until it has become another program; so long the
-/// kernel says "text file busy".
+/// A child that another test is spawning inherits the open file until it execs. Until then, the kernel reports "text
+/// file busy".
 ///
 /// # Panics
-/// When that takes longer than 20 s.
+/// Panics after 20 s.
 pub fn until_it_runs(program: &Path) {
     let end = Instant::now() + Duration::from_secs(20);
     let run = || Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
@@ -135,20 +135,20 @@ pub fn until_it_runs(program: &Path) {
     }
 }
 
-/// A number that no other test on this machine has while this lives, whatever process it runs in.
+/// A number that is unique among all test processes on this machine while this value lives.
 pub struct Claim {
     pub number: u16,
-    /// Its name is in no directory: it goes with whoever bound it.
+    /// An abstract socket, which is released when its owner exits.
     _held: UnixListener,
 }
 
 impl Claim {
-    /// A free one below `below`, of those that `what` is told apart by.
+    /// Claims a free number below `below` in the namespace `what`.
     ///
     /// # Panics
-    /// When other tests have all of them.
+    /// Panics if other tests hold all of them.
     pub fn new(what: &str, below: u16) -> Claim {
-        // Each begins elsewhere: what went with a number that was just given back may take a moment to end.
+        // Start each search at a different number: resources of a just-released number may take a moment to go away.
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let first = std::process::id().wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let claim = (0..u32::from(below)).find_map(|n| {
@@ -167,9 +167,9 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// How many there are.
+    /// Number of ports per claim.
     pub const COUNT: u16 = 250;
-    /// The ports of all tests: below those the kernel gives to whoever connects, or asks for any.
+    /// The port range of all tests, below the kernel's ephemeral ports.
     const ALL: std::ops::Range<u16> = 10_000..32_000;
 
     /// # Panics

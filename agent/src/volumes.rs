@@ -1,7 +1,8 @@
-//! Volumes: named directories on this node, one for each name in an environment of a project.
+//! Volumes: named directories on this node, scoped to a project and environment.
 //!
-//! They are made when first used and belong to the user of the workload that uses them. They outlive copies, releases and agents:
-//! one is deleted only when a person asks for that. What they hold is told, and bounded where the file system can ([`quota`]).
+//! A volume is created on first use and owned by the user of the workload that uses it. It outlives replicas, releases
+//! and agents, and is deleted only on a user's request. Its usage is reported, and limited if the file system supports
+//! it ([`quota`]).
 
 mod quota;
 
@@ -16,32 +17,32 @@ use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::tree::Root;
 
-/// Their directory, beside that of allocations.
+/// Directory of all volumes, a sibling of the allocations directory.
 pub const DIR: &str = "volumes";
-/// How the names of directories begin that keep what volumes held before a restore. Names of volumes hold no dot.
+/// Prefix of directories that hold the pre-restore contents of volumes. Volume names cannot contain a dot.
 pub const BEFORE: &str = ".before-";
-/// The least step in which is told what one holds.
+/// Minimum granularity of reported usage.
 const STEP_MIN: u64 = 64 << 10;
 
-/// A volume as one copy uses it.
+/// A volume as used by one allocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Used {
     pub name: String,
-    /// Where it is on the node.
+    /// Path on the node.
     pub dir: PathBuf,
-    /// Where the copy sees it; unset: where it is.
+    /// Mount path inside the workload. If `None`, the workload uses `dir`.
     pub target: Option<PathBuf>,
 }
 
 impl Used {
-    /// The variable that tells the copy where it sees the volume.
+    /// Returns the environment variable that gives the workload the volume's path.
     pub fn variable(&self) -> (String, String) {
         let name = self.name.to_ascii_uppercase().replace('-', "_");
         (format!("OPTIMUS_VOLUME_{name}"), self.target.as_ref().unwrap_or(&self.dir).display().to_string())
     }
 }
 
-/// The volumes of a copy, below the directory for all of the node. Makes nothing.
+/// Returns the volumes of an allocation under `volumes_dir`. Creates nothing.
 pub fn of(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<Used> {
     let place = &spec.placement;
     let target = |name: &str| place.mounts.iter().find(|mount| mount.volume.as_str() == name).map(|mount| PathBuf::from(&mount.path));
@@ -53,16 +54,16 @@ pub fn of(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<
     place.volumes.iter().map(used).collect()
 }
 
-/// Names hold no slash and no dot: a volume cannot be outside of its environment's directory.
+/// Returns a volume's directory. Names contain no slash or dot, so it cannot escape its environment's directory.
 fn dir_of(volumes_dir: &Path, project: &Name, environment: &Name, name: &Name) -> PathBuf {
     volumes_dir.join(project.as_str()).join(environment.as_str()).join(name.as_str())
 }
 
-/// Deletes a volume with all that is in it, and what it held before a restore, unless a run has it for itself. Blocking.
+/// Deletes a volume and its pre-restore contents. Fails if a run holds it exclusively. Blocking.
 pub fn erase(volumes_dir: &Path, volume: &VolumeErase) -> io::Result<()> {
     let VolumeErase { project, environment, name } = volume;
     let dir = dir_of(volumes_dir, project, environment, name);
-    let Some(beside) = dir.parent().filter(|beside| beside.exists()) else { return Ok(()) }; // no copy ever used one there
+    let Some(beside) = dir.parent().filter(|beside| beside.exists()) else { return Ok(()) }; // no volume was ever used in this environment
     let is_before = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(BEFORE.as_bytes());
     let before = fs::read_dir(beside)?.flatten().filter(is_before);
     let mut parts: Vec<PathBuf> = before.map(|entry| entry.path().join(name.as_str())).collect();
@@ -75,20 +76,21 @@ pub fn erase(volumes_dir: &Path, volume: &VolumeErase) -> io::Result<()> {
     parts.iter().try_for_each(fs::remove_dir_all)
 }
 
-/// What the run of a copy keeps locked while it has volumes for itself. So the next one begins when nothing of it is left, whatever
-/// servers and agents believe. Names hold no dot: none of these files is a volume.
+/// Returns the lock files that a run holds for its exclusive volumes. The next run thus starts only when the previous
+/// one is gone, whatever servers and agents believe. Volume names contain no dot, so these cannot collide with a
+/// volume.
 pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<PathBuf> {
     if spec.kind == Kind::Job {
-        return vec![]; // beside whoever has it
+        return vec![]; // jobs run beside the volume's holder
     }
     let is_alone = |used: &Used| !spec.placement.shared.iter().any(|name| name.as_str() == used.name);
     of(volumes_dir, alloc, spec).into_iter().filter(is_alone).map(|used| used.dir.with_extension("lock")).collect()
 }
 
-/// Makes the directory if it is missing, and hands it to its user.
+/// Creates a volume's directory if it is missing, and sets its owner.
 pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     if let Some(above) = dir.parent() {
-        // Users pass through to what is theirs and see nothing else.
+        // Users can traverse to their own volume but cannot list others.
         fs::DirBuilder::new().recursive(true).mode(0o711).create(above)?;
     }
     match fs::DirBuilder::new().mode(0o700).create(dir) {
@@ -97,7 +99,7 @@ pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     }
     let meta = fs::metadata(dir)?;
     let Some((uid, gid)) = owner.filter(|owner| *owner != (meta.uid(), meta.gid())) else { return Ok(()) };
-    // Restored for another workload, or of one that runs as somebody else now: what was the old user's is the new one's.
+    // The volume was restored for another workload, or its workload's user changed, so transfer the old owner's files.
     if meta.uid() != 0 {
         Root::open(dir)?.each(|file, _| match rustix::fs::fstat(file)?.st_uid == meta.uid() {
             true => fchown(file, Some(uid), Some(gid)),
@@ -107,8 +109,8 @@ pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     chown(dir, Some(uid), Some(gid))
 }
 
-/// What the volumes of a copy hold, and whether one of them holds nearly what it may. Sets their bounds anew. Blocking: costs a walk
-/// through their files, unless the kernel counts them.
+/// Measures an allocation's volumes and reapplies their quotas. Returns the usage of each, and the first that is nearly
+/// full. Blocking: walks the files unless the kernel tracks usage.
 pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> (Vec<VolumeUse>, Option<VolumeUse>) {
     let (mut all, mut full) = (Vec::new(), None);
     for (name, used) in spec.placement.volumes.iter().zip(of(&allocs_dir.with_file_name(DIR), alloc, spec)) {
@@ -118,7 +120,7 @@ pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> 
             None
         });
         let Some(bytes) = counted.or_else(|| Root::open(&used.dir).and_then(|dir| dir.used(Path::new("."))).ok().map(Bytes)) else {
-            continue; // it is not there yet
+            continue; // not created yet
         };
         let told = VolumeUse { name: name.clone(), used: about(bytes), size, enforced: size.is_some() && counted.is_some() };
         if size.is_some_and(|size| bytes.0 / 9 >= size.0 / 10) {
@@ -129,13 +131,13 @@ pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> 
     (all, full)
 }
 
-/// In steps of at most an eighth.
+/// Rounds up in steps of at most an eighth of the value.
 fn about(Bytes(bytes): Bytes) -> Bytes {
     let step = (bytes.next_power_of_two() / 16).max(STEP_MIN);
     Bytes(bytes.div_ceil(step) * step)
 }
 
-/// The place where a copy sees a volume must be there to mount on.
+/// Creates the mount point for a volume if it is missing.
 pub fn prepare_target(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_dir() => Ok(()),
@@ -144,7 +146,7 @@ pub fn prepare_target(target: &Path) -> io::Result<()> {
     }
 }
 
-/// The same for a file.
+/// Creates the mount point for a file if it is missing.
 pub fn prepare_file(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_file() => Ok(()),

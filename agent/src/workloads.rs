@@ -1,4 +1,4 @@
-//! The seam between the link to the control plane and the part that runs workloads.
+//! The interface between the control plane link and the part of the agent that runs workloads.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use crate::metrics::collector::{Answer, Unavailable};
 use crate::metrics::history::{Query, Subject};
 use crate::metrics::rates::Reading;
 
-/// A desired set older than the one held.
+/// The offered desired set is older than the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("desired set of generation {offered} is older than the one held, {held}")]
 pub struct OlderGeneration {
@@ -27,7 +27,7 @@ pub struct OlderGeneration {
     pub held: u64,
 }
 
-/// Why the output of an allocation cannot be read.
+/// Failure to read the logs of an allocation or build.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("this node holds no allocation {0}")]
@@ -42,73 +42,76 @@ pub enum LogError {
 
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Runs workloads. The link drives it; it works the same while the link is down.
+/// Handles requests from the control plane. The link calls it, and it keeps running workloads while the link is down.
 pub trait Workloads: Send + Sync + 'static {
-    /// There is another connection to a server, or none any more.
+    /// Called when a connection to a server is established (`Some`) or lost (`None`).
     fn connected(&self, _link: Option<ServerLink>) {}
     fn facts(&self) -> NodeFacts;
-    /// Resolves when the facts are others than [`Workloads::facts`] last gave. Cancel-safe.
+    /// Resolves when the facts differ from those last returned by [`RequestHandler::facts`]. Cancel-safe.
     fn facts_changed(&self) -> Boxed<'_, ()> {
         Box::pin(std::future::pending())
     }
-    /// Generation of the desired set held (from the ledger after a restart); 0: none yet.
+    /// Returns the generation of the current desired set, which comes from the ledger after a restart. 0 if there is
+    /// none yet.
     fn generation(&self) -> u64;
-    /// Takes a new desired set: durable in the ledger before it returns.
+    /// Applies a new desired set. It is durable in the ledger before this returns.
     fn accept(&self, desired: Desired) -> Boxed<'_, Result<(), OlderGeneration>>;
-    /// Takes what is said of where services are.
+    /// Applies an update of service endpoints.
     fn services(&self, _services: Services) {}
-    /// Everything known, for the first report of a session.
+    /// Returns the complete state, for the first report of a session.
     fn full_report(&self) -> Report;
-    /// Waits for changes since the last call (or since `full_report`) and gives them as one batch.
-    /// Cancel-safe: a change is handed over or kept.
+    /// Waits for changes since the last call, or since `full_report`, and returns them as one batch. Cancel-safe: no
+    /// change is lost.
     fn next_report(&self) -> Boxed<'_, Report>;
-    /// Resolves at once while there are exclusive copies, which run by a lease only, and else when there is one. Cancel-safe.
+    /// Resolves as soon as there is an exclusive allocation, which needs a lease to run. Cancel-safe.
     fn wants_lease(&self) -> Boxed<'_, ()> {
         Box::pin(std::future::pending())
     }
-    /// A server has confirmed the lease: exclusive copies may run until then, on our monotonic clock.
+    /// Called when a server grants the lease. Exclusive allocations may run until `until`, on the agent's monotonic
+    /// clock.
     fn leased(&self, _until: Duration) {}
-    /// Newest readings of the host and of the copies that run; nothing where nothing is measured.
+    /// Returns the newest readings of the host and the running allocations. Empty if metrics are disabled.
     fn readings(&self) -> Vec<(Subject, Reading)> {
         vec![]
     }
-    /// The history of a subject.
+    /// Queries the metrics history of a subject.
     fn history(&self, _query: Query) -> Boxed<'_, Result<Answer, Unavailable>> {
         Box::pin(async { Err(Unavailable) })
     }
-    /// Goes into a running copy and does there what is asked.
+    /// Serves an attach request for a running allocation.
     fn attach(&self, _alloc: AllocId, _ask: Ask, _pieces: Pieces) -> Boxed<'_, End> {
         Box::pin(async { End::Error("there is nothing to go into".to_owned()) })
     }
-    /// Gets what copies of a workload run from, so that they start at once. The error is for people.
+    /// Prefetches a workload's image or artifact, so that its replicas start quickly. The error is a user-facing
+    /// message.
     fn fetch(&self, _spec: WorkloadSpec) -> Boxed<'_, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
-    /// Deletes a volume with all that is in it. The error is for people.
+    /// Deletes a volume and its contents. The error is a user-facing message.
     fn erase(&self, _volume: VolumeErase) -> Boxed<'_, Result<(), String>> {
         Box::pin(async { Err("this agent has no volumes".to_owned()) })
     }
-    /// Works on backups, or goes on telling how that is going: into `out`, until it is over or `out` closes.
+    /// Starts a backup operation, or resumes reporting on it. Sends events to `out` until it finishes or `out` closes.
     fn backup(&self, _order: Order, out: mpsc::Sender<Line>) -> Boxed<'_, ()> {
         Box::pin(async move {
             let failure = Failure::new(FailureKind::Refused, "this agent makes no backups");
-            let _ = out.send(Line::Failed(failure)).await; // whoever asked is gone
+            let _ = out.send(Line::Failed(failure)).await; // the requester may be gone
         })
     }
-    /// Lets another node into a repository of backups that this one keeps.
+    /// Serves a backup repository on this node to another node.
     fn keep(&self, _at: RepositoryServe, _reader: FrameReader, _writer: FrameWriter) -> Boxed<'_, ()> {
         Box::pin(async {})
     }
-    /// Carries out a build, or goes on telling how it is going: into `out`, until it is over or `out` closes.
+    /// Starts a build, or resumes reporting on it. Sends updates to `out` until it finishes or `out` closes.
     fn build(&self, _ask: BuildAsk, out: mpsc::Sender<Word>) -> Boxed<'_, ()> {
         Box::pin(async move {
-            let _ = out.send(Word::Broken("this agent builds nothing".to_owned())).await; // whoever asked is gone
+            let _ = out.send(Word::Broken("this agent builds nothing".to_owned())).await; // the requester may be gone
         })
     }
-    /// As [`Workloads::logs`], of a build; following ends with it.
+    /// Like [`RequestHandler::logs`], for a build. Following ends when the build does.
     fn build_log(&self, request: BuildLogRequest, _out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>> {
         Box::pin(async move { Err(LogError::NoSuchBuild(request.build)) })
     }
-    /// Streams the output of an allocation into `out` until it ends (or, following, until `out` closes).
+    /// Streams an allocation's logs to `out` until their end or, when following, until `out` closes.
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>>;
 }

@@ -1,6 +1,7 @@
-//! Devices are given to the copy that asked and to no other, as the kernel sees it. Needs root.
+//! Tests that the kernel lets only the assigned allocation open a device. Needs root.
 //!
-//! Device files made here stand in: what opens `c 1:7` under another path is refused as a GPU would be.
+//! Device files created here stand in for real ones: opening `c 1:7` under another path is denied just as a GPU would
+//! be.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -27,7 +28,7 @@ fn make_node(path: &Path, minor: u32) {
     assert_eq!(made, 0, "{}", std::io::Error::last_os_error());
 }
 
-/// A node whose plug-in offers two devices, `a` and `b`.
+/// Returns a node whose device command offers two devices, `a` and `b`.
 fn node_with_devices() -> (Node, PathBuf) {
     let mut dir = PathBuf::new();
     let node = Node::with(|config| {
@@ -51,7 +52,7 @@ fn given(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
     spec
 }
 
-/// Says of each device whether it can be opened, and which it was told of.
+/// Returns a workload that prints whether each device can be opened, and which device its environment names.
 fn opener(dir: &Path) -> WorkloadSpec {
     let opens = |name: &str| {
         let path = dir.join(name);
@@ -102,7 +103,7 @@ fn a_device_that_is_not_there_refuses_the_start_and_says_so() {
     assert!(status.reason.unwrap().to_string().contains("acme/fpga/x1 z"));
 }
 
-/// The way of v2, on whatever v2 tree this host has: a hybrid one will do.
+/// Tests the v2 mechanism on any v2 tree of this host, including a hybrid one.
 #[test]
 fn the_device_program_of_v2_refuses_what_it_was_made_for() {
     let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from);
@@ -134,7 +135,7 @@ fn the_device_program_of_v2_refuses_what_it_was_made_for() {
     until("the group is empty", || fs::remove_dir(&group).ok());
     attached.unwrap();
     assert_eq!(answers, (Some(false), Some(true)));
-    // Outside of the group nothing has changed.
+    // Processes outside the cgroup are unaffected.
     let mut one = [1u8];
     fs::File::open(files.path().join("full")).unwrap().read_exact(&mut one).unwrap();
     assert_eq!(one, [0]);

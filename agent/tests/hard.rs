@@ -1,7 +1,6 @@
-//! What an agent must get through: its own death again and again under many workloads, and workloads that behave badly.
-//! Needs root and cgroups.
+//! Stress tests: repeated agent kills under many workloads, and misbehaving workloads. Needs root and cgroups.
 //!
-//! `OPTIMUS_AGENT_KILLS=1000` is the long run.
+//! Set `OPTIMUS_AGENT_KILLS=1000` for the long run.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -26,29 +25,30 @@ use optimus_common::units::Bytes;
 use support::{CleanUp, Node, groups, runner, shell, until};
 
 const WORKLOADS: u128 = 50;
-/// Open files that its agent and they begin with.
+/// Initial open file limit of the agent and its workloads.
 const FILES: u32 = 256;
-/// Kills when nothing else is said.
+/// Default number of kills.
 const KILLS: u32 = 25;
 
 fn copy(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
     DesiredAlloc { index: n as u32, ..desired(n, spec) }
 }
 
-/// Prints numbered lines, and ends by itself with status 7 once a file is there.
+/// Returns a workload that prints numbered lines, and exits with status 7 once a file exists.
 fn counter(dir: &Path) -> WorkloadSpec {
     let end = dir.join("end");
     shell(&format!("n=0; while [ ! -e {} ]; do n=$((n+1)); echo $n; sleep 0.1; done; exit 7", end.display()))
 }
 
-/// Ends at once, and may be started again as soon as any spec can say.
+/// Returns a workload that exits immediately, with the shortest restart delay that a spec allows.
 fn looping() -> WorkloadSpec {
     let mut spec = shell("exit 1");
     (spec.restart.delay, spec.restart.delay_max) = (Span(0), Span(0));
     spec
 }
 
-/// Not a test but the agent process of others: all counters wanted, or one that loops; a line for each status, until it is killed.
+/// Not a test: the agent process that other tests spawn. It runs all counters, or one crash-looping workload, and
+/// prints each status until it is killed.
 #[test]
 fn agent_under_fire() {
     let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
@@ -88,7 +88,7 @@ fn config(dir: &Path, owner: &str) -> AgentConfig {
     }
 }
 
-/// An agent process; it dies with the test.
+/// An agent process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
@@ -103,7 +103,7 @@ fn start_agent(dir: &Path, owner: &str) -> Process {
 }
 
 fn start_agent_with(dir: &Path, owner: &str, env: &[(&str, &str)]) -> Process {
-    // With fewer open files than it needs for so many: it has to ask for more.
+    // Start with too few open files for this many workloads, so that the agent must raise its limit.
     let mut command = Command::new("prlimit");
     command.arg(format!("--nofile={FILES}:4096")).arg(env::current_exe().unwrap());
     command.args(["--exact", "agent_under_fire", "--nocapture"]).env("OPTIMUS_TEST_DIR", dir).env("OPTIMUS_TEST_OWNER", owner);
@@ -112,14 +112,14 @@ fn start_agent_with(dir: &Path, owner: &str, env: &[(&str, &str)]) -> Process {
 }
 
 impl Process {
-    /// What it says of copies, as it comes.
+    /// Returns the allocation statuses that the agent prints, as they arrive.
     fn statuses(&mut self) -> impl Iterator<Item = AllocStatus> + use<> {
         let lines = BufReader::new(self.0.stdout.take().unwrap()).lines().map(Result::unwrap);
         lines.filter_map(|line| Some(serde_json::from_str(line.strip_prefix("status ")?).unwrap()))
     }
 }
 
-/// Reads statuses until all counters are as wished, and gives them.
+/// Reads statuses until all counters satisfy `good`, and returns them.
 fn all(process: &mut Process, good: impl Fn(&AllocStatus) -> bool) -> BTreeMap<String, AllocStatus> {
     let mut seen = BTreeMap::new();
     for status in process.statuses() {
@@ -143,7 +143,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     let of_files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
     assert_eq!(of_files.split_whitespace().next(), Some(&*FILES.to_string()), "what is more is for the agent");
     let descriptors = |agent: &Process| fs::read_dir(format!("/proc/{}/fd", agent.0.id())).unwrap().count();
-    // Who measures the copies opens their files a moment after they run.
+    // The metrics collector opens its files shortly after the runs start.
     let open = until("it opens no more", || {
         let open = descriptors(&agent);
         std::thread::sleep(Duration::from_millis(500));
@@ -161,7 +161,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     for _ in 0..kills {
         drop(agent);
         agent = start_agent(dir.path(), &owner);
-        // At any moment: while it opens its ledger, finds the runs, asks for their logs, or is at rest.
+        // Kill at any moment: while the agent opens its ledger, recovers runs, reads their logs, or is idle.
         pause = pause.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         std::thread::sleep(Duration::from_millis((pause >> 33) % 300));
     }
@@ -172,11 +172,11 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     for (id, status) in &after {
         assert_eq!((status.pid, status.restarts), (before[id].pid, 0), "{id}");
     }
-    // Some are open for a moment only.
+    // Some descriptors are only open briefly.
     until("as few descriptors as at first", || (descriptors(&agent) <= open + 10).then_some(()));
     until("no process or group more than at first", || (held() == held_at_first).then_some(()));
 
-    // They end while nobody looks; how is known all the same.
+    // The workloads exit while no agent is running, and their exit status is still reported.
     drop(agent);
     fs::write(dir.path().join("end"), "").unwrap();
     let pids: Vec<u32> = after.values().filter_map(|s| s.pid).collect();
@@ -192,7 +192,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
         let segments = optimus_agent::logs::segments::list(&first).unwrap();
         let text: String = segments.iter().map(|s| fs::read_to_string(&s.path).unwrap()).collect();
         let numbers: Vec<u64> = text.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-        // Those started again meanwhile begin anew; up to there it is one row.
+        // Restarted workloads count from 1 again. Up to that point the numbers are consecutive.
         let row = numbers.iter().zip(1..).take_while(|(found, expected)| *found == expected).count();
         assert!(
             row > 5 && numbers[row..].iter().all(|n| *n <= 2),
@@ -210,7 +210,7 @@ fn a_copy_that_ends_for_ever_costs_its_agent_less_than_a_hundredth_of_a_core() {
     let _clean_up = CleanUp(owner.clone());
     let mut agent = start_agent_with(dir.path(), &owner, &[("OPTIMUS_TEST_LOOP", "1")]);
     let process = procfs::process::Process::new(agent.0.id() as i32).unwrap();
-    // Restarts so far, and the time its agent has worked.
+    // The restart count, and the agent's CPU time so far.
     let mut told = agent.statuses().map(|status| {
         let stat = process.stat().unwrap();
         (status.restarts, Duration::from_secs_f64((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64))
@@ -235,7 +235,7 @@ fn rude_workloads_are_contained_and_told_apart_and_the_neighbour_does_not_notice
     deaf.stop.grace = Span(300);
     let detached = shell("setsid sh -c 'setsid sleep 1000 & sleep 1000' >/dev/null 2>&1 & echo gone; exec sleep 1000");
     let silent = shell("exec >&- 2>&-; sleep 1000");
-    // Long lines: what is measured is not how fast a shell makes short ones.
+    // Use long lines, so that the shell's speed is not what is measured.
     let mut loud = shell("yes $(printf %01000d 0) | head -c 1000000000; echo; echo done; exec sleep 1000");
     loud.resources.cpu = optimus_common::Millicores(2000);
     loud.logs.size = Bytes::mib(4);
@@ -350,7 +350,7 @@ fn a_job_that_failed_or_was_lost_is_cleaned_up_after_all_the_same() {
     assert_eq!((failed.last_exit.unwrap().code, node.logs(fails.id, None)), (Some(3), vec!["cleans up".to_owned()]));
     let pid = node.until(lost.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
     let runner = procfs::process::Process::new(pid as i32).unwrap().stat().unwrap().ppid;
-    // Both are gone, and nobody knows how it ended.
+    // The agent and the runner are both gone, so the exit status is unknown.
     node.die();
     rustix::process::kill_process(rustix::process::Pid::from_raw(runner).unwrap(), rustix::process::Signal::KILL).unwrap();
     until("it is gone", || optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z').then_some(()));

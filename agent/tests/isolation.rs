@@ -1,5 +1,5 @@
-//! Control groups and the runner as the kernel sees them, on v1 or v2, whichever this host has. `scripts/v2-guest`
-//! runs this same binary in a guest with v2. Needs root; no files but itself and the runner.
+//! Tests of cgroups and the runner against the kernel, on whichever of v1 and v2 this host has. `scripts/v2-guest` runs
+//! the same binary in a v2 guest. Needs root, and no files except this binary and the runner.
 #![allow(clippy::unwrap_used)]
 
 mod program;
@@ -22,10 +22,10 @@ use optimus_common::{Bytes, Millicores};
 use optimus_runner::{End, ExitRecord, Request, RunRecord, SOCKET, StartFile};
 
 const MIB: u64 = 1 << 20;
-/// Nothing here takes near so long; the machine may be busy, or emulated.
+/// Far longer than any test needs, because the machine may be busy or emulated.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// An owner directory of our own; gone with all in it at the end, also after a panic.
+/// A private parent cgroup. It is removed with all its contents on drop, even after a panic.
 struct Owner {
     name: String,
     root: CgroupRoot,
@@ -41,13 +41,13 @@ impl Owner {
     fn version(&self) -> Version {
         if self.root.name() == "v2" { Version::V2 } else { Version::V1 }
     }
-    /// The directories of the owner that exist, in all trees.
+    /// Returns the parent cgroup's existing directories in all hierarchies.
     fn dirs(&self) -> Vec<PathBuf> {
         let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
         roots.extend(fs::read_dir("/sys/fs/cgroup").unwrap().map(|e| e.unwrap().path()));
         roots.into_iter().map(|r| r.join(&self.name)).filter(|d| d.is_dir()).collect()
     }
-    /// Names of groups in any tree.
+    /// Returns the names of the child cgroups in any hierarchy.
     fn groups(&self) -> BTreeSet<String> {
         let entries = self.dirs().into_iter().flat_map(|d| fs::read_dir(d).unwrap()).map(Result::unwrap);
         entries.filter(|e| e.path().is_dir()).map(|e| e.file_name().into_string().unwrap()).collect()
@@ -65,7 +65,7 @@ impl Drop for Owner {
     }
 }
 
-/// A program under a runner in a group.
+/// A test program running under a runner in a cgroup.
 struct Run {
     dir: tempfile::TempDir,
     runner: Child,
@@ -130,7 +130,7 @@ fn runner() -> PathBuf {
     path
 }
 
-/// Polls until there is an answer, with a deadline.
+/// Polls until `check` returns a value, with a deadline.
 fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -142,7 +142,7 @@ fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// What a file of the group says, by its name on either version.
+/// Reads a file of the cgroup, by its v1 or v2 name.
 fn kernel(group: &Group, v1: &str, v2: &str) -> String {
     let found = group.procs_files().iter().find_map(|procs| {
         let dir = procs.parent().unwrap();
@@ -151,7 +151,7 @@ fn kernel(group: &Group, v1: &str, v2: &str) -> String {
     found.unwrap_or_else(|| panic!("neither {v1} nor {v2}")).trim().to_owned()
 }
 
-/// Whether this kernel still has the soft limit of v1: a newer one takes any value and keeps none.
+/// Whether this kernel still has the v1 soft limit. Newer kernels accept any value and ignore it.
 fn keeps_soft_limits(owner: &Owner) -> bool {
     let group = owner.root.create("soft", &Limits::default()).unwrap();
     let mut files = group.procs_files().into_iter().map(|procs| procs.with_file_name("memory.soft_limit_in_bytes"));
@@ -165,7 +165,7 @@ fn gone(pid: u32) -> bool {
     optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z' || state == 'X')
 }
 
-/// Who is killed leaves its group a moment before it counts as dead.
+/// Waits until all processes are dead. A killed process leaves its cgroup slightly before that.
 fn all_die(pids: &[u32]) {
     until("all are dead", || pids.iter().all(|&pid| gone(pid)).then_some(()));
 }
@@ -197,7 +197,7 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
     for wanted in [first, limits(1500, 256 * MIB, 64 * MIB, 300), limits(100, 32 * MIB, 16 * MIB, 20)] {
         group.resize(&wanted).unwrap();
         assert_eq!(group.read_back(), Limits { memory_request: wanted.memory_request.filter(|_| keeps_requests), ..wanted });
-        // And not only by our own reading.
+        // Also verify the kernel's files directly.
         let Limits { cpu_millicores: Some(cpu), memory_limit: Some(limit), memory_request: Some(request), pids: Some(pids) } = wanted
         else {
             unreachable!()
@@ -242,7 +242,7 @@ fn workloads_leave_the_host_its_cores_and_its_memory() {
     let run = Run::entering(&group, "sleep", None, enter);
     assert!(std::thread::available_parallelism().unwrap().get() > 1, "with one core there is none to keep");
     assert!(!allowed(&run).starts_with('0'), "{}", allowed(&run));
-    // What is kept no longer is open again.
+    // Removing the reservation makes the cores available again.
     let enter = owner.root.keep_for_host(&HostReserve::default(), Bytes(900 * MIB)).unwrap();
     drop(run);
     group.kill_all();
@@ -270,7 +270,7 @@ fn a_limit_below_what_is_in_use_is_refused_and_the_old_one_stays() {
     }
     assert!(!gone(run.pid()), "the process lives on");
     assert_eq!(group.usage().unwrap().oom_kills, 0);
-    // All or nothing: the memory would have been taken, the pids are not.
+    // A resize is atomic: the memory limit is valid but the pids limit is not, so neither changes.
     let limits = Limits { memory_limit: Some(256 * MIB), pids: Some(5_000_000), ..Limits::default() };
     group.resize(&limits).unwrap_err();
     assert_eq!(group.read_back().memory_limit, Some(128 * MIB));
@@ -288,13 +288,13 @@ fn a_limit_the_kernel_refuses_is_an_error_that_names_it_and_leaves_nothing() {
     }
     assert_eq!(error.what(), "the pids limit");
     assert_eq!(owner.groups(), BTreeSet::new());
-    // More than a signed number holds is no limit at all; it must not become "unlimited".
+    // A limit that overflows a signed number must not become "unlimited".
     let error = owner.root.create("huge", &Limits { memory_limit: Some(u64::MAX), ..Limits::default() }).unwrap_err();
     println!("{error}");
     assert_eq!(owner.groups(), BTreeSet::new());
 }
 
-/// A directory on a real disk: in the guest, of one with project quotas.
+/// Returns a directory on a real disk. In the guest, that disk has project quotas.
 fn on_disk() -> tempfile::TempDir {
     match std::env::var_os("OPTIMUS_QUOTA_DISK") {
         Some(dir) => tempfile::tempdir_in(dir).unwrap(),
@@ -352,17 +352,17 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
     let (all, full) = volumes::measure(&allocs, &desired(1, &spec), &spec);
     assert_eq!((all[0].enforced, full), (has_quotas, None));
     assert!((2 * MIB..3 * MIB).contains(&all[0].used.0), "what was there before counts: {all:?}");
-    // As a workload does: a root with all its powers may write beyond quotas.
+    // Write as an unprivileged user, like a workload: root with all capabilities can exceed quotas.
     let mut file = fs::File::create(data.join("deep/more")).unwrap();
     let more = std::thread::spawn(move || {
-        // SAFETY: changes the user of this thread alone, which ends with it.
+        // SAFETY: this changes only the user of this thread, which exits afterwards.
         assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, -1, 1000, -1) }, 0);
         file.write_all(&vec![1; 3 * MIB as usize])
     });
     let more = more.join().unwrap();
     assert_eq!(more.is_err(), has_quotas, "{more:?}");
     assert!(volumes::measure(&allocs, &desired(1, &spec), &spec).1.is_some(), "it is told");
-    // More room, without a restart.
+    // Raise the size without a restart.
     spec.placement.sizes.insert("data".parse().unwrap(), Bytes(16 * MIB));
     assert_eq!(volumes::measure(&allocs, &desired(1, &spec), &spec).1, None);
     fs::write(data.join("deep/more"), vec![1; 3 * MIB as usize]).unwrap();
@@ -383,7 +383,7 @@ fn a_memory_hog_is_killed_and_told_as_out_of_memory() {
     assert!((limit * 9 / 10..=limit).contains(&peak), "{peak}");
     let usage = group.usage().unwrap();
     assert_eq!((usage.oom_kills, usage.memory_peak), (1, peak));
-    // Killed by somebody is not out of memory, in the same group.
+    // An external kill in the same cgroup is not reported as an OOM kill.
     let run = Run::start(&group, "sleep", Some(limit));
     run.pid();
     run.ask(Request::Kill);
@@ -399,11 +399,11 @@ fn out_of_memory_in_a_child_is_counted_and_ends_what_the_version_ends() {
     let run = Run::start(&group, "child-hog 1073741824", Some(limit));
     let exit = run.exit();
     match (owner.version(), &exit.end) {
-        // v1 kills the child alone; the main process has the last word.
+        // v1 kills only the child, so the main process decides the exit status.
         (Version::V1, End::Exited { code: Some(0), signal: None, oom_kills: 1, .. }) => {
             assert!(run.output().contains("child ended by signal 9"), "{}", run.output());
         }
-        // v2 is told to kill the group as a whole: each process is counted.
+        // v2 is configured to kill the whole cgroup, and counts each process.
         (Version::V2, End::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 2, .. }) => {}
         _ => panic!("{exit:?}"),
     }
@@ -412,13 +412,13 @@ fn out_of_memory_in_a_child_is_counted_and_ends_what_the_version_ends() {
 #[test]
 fn of_five_hundred_ends_for_want_of_memory_none_is_told_otherwise() {
     const AT_ONCE: u64 = 4;
-    // An emulated machine gets through a few.
+    // An emulated machine only has time for a few.
     let each = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
     let kill = || {
         let (owner, limit) = (Owner::new(), 16 * MIB);
         let group = owner.root.create("short", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
         for n in 0..each {
-            // Also when only a child is killed, and the main process ends well.
+            // Include the case where only a child is killed and the main process succeeds.
             let what = if n % 2 == 0 { "hog 1073741824" } else { "child-hog 1073741824" };
             let exit = Run::start(&group, what, Some(limit)).exit();
             assert!(matches!(exit.end, End::Exited { oom_kills: 1.., .. }), "{what}, {n}: {exit:?}");
@@ -431,7 +431,7 @@ fn of_five_hundred_ends_for_want_of_memory_none_is_told_otherwise() {
 fn half_a_core_is_half_a_core() {
     let owner = Owner::new();
     let group = owner.root.create("burner", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
-    // The quota is measured here, not the weight: nobody else on this machine shall hold it back.
+    // Measure the quota, not the weight: give the cgroup top priority over other load on this machine.
     for dir in owner.dirs().into_iter().flat_map(|d| [d.join("burner"), d]) {
         for (file, most) in [("cpu.shares", "262144"), ("cpu.weight", "10000")] {
             if dir.join(file).exists() {
@@ -443,7 +443,7 @@ fn half_a_core_is_half_a_core() {
     run.pid();
     until("it burns", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
     let (before, begun) = (group.usage().unwrap(), Instant::now());
-    // A measurement, not a wait for something.
+    // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(10));
     let (after, elapsed) = (group.usage().unwrap(), begun.elapsed());
     let cores = (after.cpu_usec - before.cpu_usec) as f64 / elapsed.as_micros() as f64;
@@ -464,7 +464,7 @@ fn a_fork_bomb_is_contained_and_killed() {
     let run = Run::start(&group, "bomb", None);
     run.says("fork refused");
     until("it is full", || (group.usage().unwrap().pids == 64).then_some(()));
-    // The kernel's own count has one more for the moment in which it refuses it.
+    // The kernel's own count is briefly one higher while it rejects a fork.
     for _ in 0..50 {
         assert!(group.pids().len() <= 64);
     }
@@ -502,7 +502,7 @@ fn killing_a_group_reaches_a_fork_bomb_a_comet_and_who_lost_its_first_thread() {
         let run = Run::start(&group, what, None);
         run.says(says);
         assert!(group.kill_all(), "{what}: {:?}", group.pids());
-        // The dead are counted until their parent has looked.
+        // Dead processes are counted until their parent reaps them.
         until("the last is buried", || (group.usage().unwrap().pids == 0).then_some(()));
         group.delete().unwrap();
         run.exit();
@@ -530,7 +530,7 @@ fn groups_made_below_a_group_are_killed_and_removed_with_it() {
     let group = owner.root.create("outer", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
     let run = Run::start(&group, "sleep", None);
     let pid = run.pid();
-    // What a workload that is root may do: a group of its own below ours, and it moves there.
+    // A root workload can create a child cgroup and move itself there.
     for procs in group.procs_files() {
         let inner = procs.parent().unwrap().join("inner/most");
         fs::create_dir_all(&inner).unwrap();
@@ -574,16 +574,16 @@ fn a_frozen_group_stands_still_and_goes_on() {
         let state = kernel(&group, "freezer.state", "cgroup.events");
         (state == "FROZEN" || state.contains("frozen 1")).then_some(())
     });
-    // Not at once: v2 calls a group frozen before its last time slice is counted.
+    // Poll, because v2 reports a cgroup as frozen before its last time slice is accounted.
     let before = until("it stands still", || {
         let before = used(&group);
-        // A measurement: it would burn 100 ms of this.
+        // A measurement: unfrozen, it would use 100 ms of CPU in this time.
         std::thread::sleep(Duration::from_millis(200));
         (used(&group) == before).then_some(before)
     });
     group.freeze(false);
     until("it burns again", || (used(&group) > before + 20_000).then_some(()));
-    // Frozen is no shelter.
+    // A frozen cgroup can still be killed.
     group.freeze(true);
     assert!(group.kill_all());
     group.delete().unwrap();

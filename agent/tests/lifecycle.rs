@@ -1,4 +1,4 @@
-//! The agent with real processes, limits and checks. Needs root and cgroups (v1, v2 or hybrid).
+//! Tests of the agent with real processes, limits and health checks. Needs root and cgroups (v1, v2 or hybrid).
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -123,7 +123,7 @@ fn a_copy_whose_directory_is_gone_does_not_run_on_unseen_and_the_others_do_not_n
         fs::remove_dir_all(node.config.data_dir.join("allocs").join(gone.id.to_string())).unwrap();
     }
     node.start();
-    // How its run went is not known: that of a job has failed, and whether there is another is not for the agent to decide.
+    // The outcome of the run is unknown. A job therefore fails, and only the control plane may rerun it.
     let failed = node.until(job.id, "reported as failed", |s| s.phase == Phase::Failed);
     assert!(matches!(failed.reason, Some(Reason::ExitUnknown { .. })), "{failed:?}");
     node.until(service.id, "started anew", |s| s.phase == Phase::Running && s.pid != before.pid);
@@ -133,7 +133,7 @@ fn a_copy_whose_directory_is_gone_does_not_run_on_unseen_and_the_others_do_not_n
     assert_eq!((after.pid, after.restarts), (neighbour.pid, 0));
 }
 
-/// As a new boot finds it: no process of before lives, and the numbers they had are those of others.
+/// Simulates a reboot: all previous processes are dead, and their pids belong to other processes.
 #[test]
 fn after_a_restart_of_the_host_nothing_is_taken_for_a_run_of_before_and_what_was_promised_runs_again() {
     let mut node = Node::new();
@@ -157,7 +157,7 @@ fn after_a_restart_of_the_host_nothing_is_taken_for_a_run_of_before_and_what_was
     let again = node.until(service.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
     assert!(again.pid != before[0].pid && again.pid != Some(stranger.id()));
     assert_eq!(node.processes(service.id), [again.pid.unwrap() as i32]);
-    // Whether a job runs again is for the control plane to say.
+    // Only the control plane may decide to rerun a job.
     let lost = node.until(job.id, "lost", |s| s.phase == Phase::Failed);
     assert!(lost.reason.as_ref().is_some_and(|reason| reason.to_string().contains("the host was restarted")), "{lost:?}");
     assert!(stranger.try_wait().unwrap().is_none(), "the stranger was left alone");
@@ -180,7 +180,7 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
         let victim = node.ready(dies.id);
         node.ahead.store(ahead, Ordering::Relaxed);
         kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
-        // Its end, the pause, the start and the checks all come after the jump.
+        // The exit, the backoff, the start and the checks all happen after the jump.
         node.until(dies.id, "ready again", |s| s.restarts == n as u32 + 1 && s.phase == Phase::Running && s.ready);
         if ahead == to_1970 {
             node.die();
@@ -191,7 +191,7 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
     }
 }
 
-/// Mounted over itself so that nothing new is written there, until it is dropped. What has a file open keeps it.
+/// Bind-mounts a directory read-only over itself until dropped. Files that are already open stay writable.
 struct ReadOnly(std::ffi::CString);
 
 impl ReadOnly {
@@ -260,7 +260,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Otherwise the next agent would stop what was begun meanwhile: its ledger would not name it.
+/// Otherwise the next agent would stop the allocations started meanwhile, because its ledger would not list them.
 #[test]
 fn a_set_that_came_while_the_disk_was_full_is_in_the_ledger_once_there_is_room() {
     let (disk, env) = (SmallDisk::new("32m"), test_env());
@@ -289,7 +289,7 @@ fn many_deaths_of_the_agent_at_any_moment_leave_one_run_each() {
     let a = copy(1, &web(), Some(node.ports.0));
     node.want([a.clone()]);
     for round in 0..8 {
-        // At once, and a little later each round: while starting, before and after the first check.
+        // Crash immediately, then later in each round: during the start, and before and after the first check.
         std::thread::sleep(std::time::Duration::from_millis(round * 7));
         node.die();
         node.start();
@@ -354,7 +354,7 @@ fn what_cannot_start_says_why() {
     for (n, (spec, reason)) in cases.into_iter().enumerate() {
         let a = copy(n as u128 + 1, &spec, None);
         node.want([a.clone()]);
-        // It may be mended, so it is tried again, and meanwhile says the same.
+        // The problem may get fixed, so the start is retried and keeps reporting the same reason.
         node.until(a.id, "told", |s| s.phase == Phase::Backoff && s.reason.as_ref().is_some_and(|r| *r.root() == reason));
     }
 }
@@ -380,7 +380,7 @@ fn a_start_that_was_given_up_leaves_no_process() {
     };
     let spec = shell("exec sleep 1000");
     let (alloc, spec, given_up) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
-    given_up.cancel(); // nobody waits for it, and what it does on a thread goes on all the same
+    given_up.cancel(); // the start is abandoned, but its blocking thread keeps running
     let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, given_up };
     let driver = ProcessDriver::new(config, env);
     let started = tokio::runtime::Runtime::new().unwrap().block_on(driver.start(request));
@@ -417,7 +417,7 @@ fn a_copy_on_the_wrong_port_is_told_which_one_it_listens_on() {
     let mut node = Node::new();
     let (right, wrong) = (node.ports.0, node.ports.0 + 1);
     let mut spec = web();
-    // It listens when its checks have long had their say.
+    // It starts listening long after its checks have first failed.
     spec.run = shell(&format!("echo starting on the wrong port; sleep 1; exec busybox httpd -f -p {wrong} -h /")).run;
     let a = copy(1, &spec, Some(right));
     node.want([a.clone()]);
@@ -450,7 +450,7 @@ fn a_crash_loop_is_visible_with_its_last_lines() {
     spec.restart.delay = Span::millis(100);
     let a = copy(1, &spec, None);
     node.want([a.clone()]);
-    // As it starts again, it still says so.
+    // The crash loop reason is also reported while it restarts.
     let looping = node.until(a.id, "in a crash loop", |s| s.phase == Phase::Backoff && matches!(s.reason, Some(Reason::CrashLoop { .. })));
     let Some(Reason::CrashLoop { restarts, last, .. }) = &looping.reason else { panic!() };
     assert!(*restarts >= 3 && matches!(**last, Reason::Exited { .. }));
@@ -458,7 +458,7 @@ fn a_crash_loop_is_visible_with_its_last_lines() {
     assert_eq!(looping.last_lines, ["cannot find the database"]);
 }
 
-/// A web server that is restarted when it stands still. One that has to wait for a busy machine does not.
+/// Returns a web server with a liveness check that fails when it hangs, but tolerates a busy machine.
 fn watched() -> WorkloadSpec {
     let mut spec = web();
     let patience = Span::secs(3);
@@ -517,13 +517,13 @@ fn the_environment_is_clean_and_the_tmp_private() {
     assert_eq!(node.logs(a.id, Some(1)), ["0"]);
 }
 
-/// What Docker leaves a root user, by the numbers of capabilities.
+/// Docker's default capabilities for a root user, as a bit mask.
 const POWERS: u64 = 0xa804_25fb;
 
-/// As `optimus agent` runs them unless it is told otherwise.
+/// Uses the default settings of `optimus agent`.
 #[test]
 fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
-    // Each has a /tmp of its own, unless the agent itself is below that.
+    // Workloads get a private /tmp only if the agent's data directory is outside /tmp.
     let place = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut node = Node::with(|config| {
         config.workload_user = Some(WorkloadUser::Own);
@@ -551,7 +551,7 @@ fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
     let said = |node: &Node, alloc: &DesiredAlloc, lines: usize| {
         until("it has tried", || Some(node.logs(alloc.id, None)).filter(|said| said.len() >= lines))
     };
-    // Another copy of the workload is the same user, which shows that the questions are good ones.
+    // Another replica of the same workload has the same user, which shows that the probes work.
     assert_eq!(said(&node, &same, 4), ["reads its variables", "may end it", "reads its files", "done"]);
     assert_eq!(said(&node, &other, 1), ["done"]);
     for line in said(&node, &root, 2) {
@@ -563,7 +563,7 @@ fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
 #[test]
 fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
     let mut node = Node::new();
-    // Whoever of them lives holds the lock.
+    // The lock is held as long as any process of the run is alive.
     let lock = node.dir.path().join("lock");
     let line = format!("exec 9>{}; flock -n 9 && echo alone || echo beside another; sleep 1000 & sleep 1000 & wait", lock.display());
     let a = copy(1, &shell(&line), None);
@@ -597,14 +597,14 @@ fn limits_that_somebody_changed_are_set_again() {
     until("the limit of before is back", || (fs::read_to_string(&file).unwrap() == before).then_some(()));
 }
 
-/// Moves a copy out of its control groups to where no agent looks, and removes those.
+/// Moves a run out of its cgroups to one that no agent watches, and removes the originals.
 fn take_its_groups_away(node: &Node, status: &AllocStatus) -> CleanUp {
     let owner = format!("{}-elsewhere", node.owner);
     let groups: Vec<_> = node.cgroups().into_iter().filter(|dir| dir.ends_with(format!("{}.1", status.id))).collect();
     assert!(!groups.is_empty());
     for group in groups {
         if !group.exists() {
-            continue; // some trees have two names
+            continue; // some hierarchies have two names
         }
         let elsewhere = group.parent().unwrap().with_file_name(&owner).join("copy");
         fs::create_dir_all(&elsewhere).unwrap();

@@ -1,5 +1,5 @@
-//! An agent that dies between any two steps of starting or stopping a copy: the next one brings about what is wanted, and never
-//! two of it. Needs root and cgroups, and a build with failpoints.
+//! Kills the agent between any two steps of starting or stopping an allocation. The next agent must reach the desired
+//! state without ever running two instances. Needs root, cgroups and a build with failpoints.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -16,7 +16,8 @@ use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, Phase};
 use optimus_host::failpoint::{AGENT_POINTS, VARIABLE};
 use support::{CleanUp, groups, runner, shell, until};
 
-/// Not a test but the agent process: one copy is wanted to run, to stop, or not at all, until it is killed.
+/// Not a test: the agent process that the test spawns. One allocation is desired as running, stopped or absent, until
+/// the process is killed.
 #[test]
 fn agent_process() {
     let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
@@ -34,7 +35,7 @@ fn agent_process() {
         mock: false,
         container_engine: Some("/nonexistent/docker.sock".into()),
     };
-    // It says each time that it begins, and that it is asked to stop.
+    // The workload records each start, and exits when asked to stop.
     let began = dir.join("began");
     let line = format!("trap 'exit 0' TERM; echo $$ >> {}; while :; do sleep 0.05; done", began.display());
     let mut spec = shell(&line);
@@ -71,7 +72,7 @@ impl Place {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
     }
 
-    /// Runs an agent until it says so, and kills it.
+    /// Runs an agent until it prints a line that satisfies `good`, then kills it.
     fn until(&self, wanted: &str, good: impl Fn(&str) -> bool) {
         let mut agent = self.agent(wanted, "");
         let said = BufReader::new(agent.stdout.take().unwrap()).lines().map_while(Result::ok).any(|line| good(&line));
@@ -80,7 +81,7 @@ impl Place {
         assert!(said, "wanted {wanted}: the agent ended before: {status}");
     }
 
-    /// The copies that live, of all that ever began.
+    /// Returns the pids of all started instances that are still alive.
     fn alive(&self) -> Vec<u32> {
         let began = fs::read_to_string(self.dir.path().join("began")).unwrap_or_default();
         let is_alive = |pid: &u32| {
@@ -102,7 +103,7 @@ fn an_agent_killed_between_any_two_steps_is_made_up_for_by_the_next() {
         panic!("this build has no failpoints; run it without --release");
     }
     let stops_from = AGENT_POINTS.iter().position(|point| *point == "agent.stopping").unwrap();
-    // What cleans up after a copy is started as the copy was: those points are passed in a stop as well.
+    // The `after_stop` hook starts like a workload, so a stop also passes the start failpoints.
     let again = AGENT_POINTS[1..stops_from].iter().map(|point| (*point, "stop"));
     let of_copy = AGENT_POINTS.into_iter().enumerate().map(|(n, point)| (point, if n < stops_from { "run" } else { "stop" }));
     for (n, (point, armed)) in of_copy.chain(again).enumerate() {

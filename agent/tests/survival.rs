@@ -1,4 +1,4 @@
-//! The agent as a process of its own: killed at any moment, and without rights.
+//! Tests of the agent as a separate process: killed at any moment, and without root.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -20,8 +20,8 @@ use support::{CleanUp, runner, shell, until};
 
 const ALLOC: u128 = 77;
 
-/// Not a test but the agent process of the others: one copy wanted, its statuses on stdout, until it is killed or its
-/// stdin is closed (then it stops everything).
+/// Not a test: the agent process that the other tests spawn. It runs one allocation and prints its statuses until it is
+/// killed, or until its stdin closes, which stops everything.
 #[test]
 fn agent_process() {
     let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
@@ -89,7 +89,7 @@ impl Process {
     fn ready(&mut self) -> AllocStatus {
         self.until(|status| status.ready && status.phase == Phase::Running)
     }
-    /// Reads statuses until one is so. The test's harness kills what hangs.
+    /// Reads statuses until one satisfies `good`. The test harness kills a test that hangs.
     fn until(&mut self, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         for line in &mut self.lines {
             let Some(json) = line.unwrap().strip_prefix("status ").map(str::to_owned) else { continue };
@@ -104,7 +104,7 @@ impl Process {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
-    /// Closes its stdin, upon which it stops everything.
+    /// Closes the agent's stdin, which makes it stop everything.
     fn stop(mut self) {
         drop(self.child.stdin.take());
         for line in &mut self.lines {
@@ -127,7 +127,7 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
     let _clean_up = CleanUp(owner.clone());
     let ports = Ports::claim();
     let port = ports.first;
-    // Killed ever later: before the ledger is there, while the copy is prepared, started, checked, and running.
+    // Kill later in each round: before the ledger exists, and while the run is prepared, started, checked and running.
     for round in 0..30u64 {
         let process = Process::start(dir.path(), &owner, port, None);
         std::thread::sleep(Duration::from_millis(round * 3 / 2));
@@ -136,7 +136,7 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
     let mut last = Process::start(dir.path(), &owner, port, None);
     let status = last.ready();
     let ups = || logs(dir.path()).lines().filter(|l| l.ends_with(" up")).count();
-    until("it has said so", || (ups() > 0).then_some(())); // its runner writes it down, and that may be later than it is ready
+    until("it has said so", || (ups() > 0).then_some(())); // the runner may write the log line after the run is ready
     assert_eq!(ups(), 1, "started more than once: {status:?}");
     last.kill();
     let mut again = Process::start(dir.path(), &owner, port, None);

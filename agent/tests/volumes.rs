@@ -1,4 +1,4 @@
-//! Volumes as processes see them: at their path, their own, and still there for the next copy. Needs root.
+//! Tests of volumes as processes see them: mount path, ownership, and persistence across allocations. Needs root.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -29,7 +29,7 @@ fn what_one_copy_wrote_the_next_one_finds_at_its_path() {
     let target = node.dir.path().join("seen/here");
     let line = format!("echo at $OPTIMUS_VOLUME_DATA; echo $$ >> {t}/runs; wc -l < {t}/runs; exec sleep 600", t = target.display());
     for run in 1..=2u128 {
-        // Another copy, of another release.
+        // A new allocation of a new release.
         let alloc = optimus_common::protocol::DesiredAlloc { release: run as u64, ..desired(run, &with_volume(&line, &target)) };
         node.want([alloc.clone()]);
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
@@ -39,7 +39,7 @@ fn what_one_copy_wrote_the_next_one_finds_at_its_path() {
         node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
         node.drop_all();
     }
-    // The files are in the node's volume; where the copies saw them is an empty directory for everybody else.
+    // The files are in the node's volume. For other processes, the mount point is an empty directory.
     let kept = node.config.data_dir.join("volumes/p/dev/data");
     assert_eq!(fs::read_to_string(kept.join("runs")).unwrap().lines().count(), 2);
     assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
@@ -47,18 +47,18 @@ fn what_one_copy_wrote_the_next_one_finds_at_its_path() {
     assert!(!mounts.contains(target.to_str().unwrap()), "the host does not see the mount");
 }
 
-/// Servers that were restored from a backup know nothing of a copy that runs, and place another one.
+/// Servers restored from a backup do not know about a running allocation, and place another one.
 #[test]
 fn a_copy_that_nobody_knows_any_more_still_has_its_volume_alone_until_it_is_gone() {
     let mut node = Node::new();
     let target = node.dir.path().join("seen");
-    // Each looks whether the one that wrote its number before still lives.
+    // Each run checks whether the one that last wrote its pid is still alive.
     let looks = "kill -0 $(cat last 2>/dev/null) 2>/dev/null && echo overlap; echo $$ > last; echo begun";
     let line = format!("trap '' TERM; cd {}; {looks}; while :; do sleep 0.05; done", target.display());
     let mut spec = with_volume(&line, &target);
     (spec.stop.grace, spec.restart.delay) = (Span::secs(1), Span::millis(100));
     let next = desired(2, &spec);
-    spec.stop.grace = Span::secs(120); // it stays until the next one has met it
+    spec.stop.grace = Span::secs(120); // long enough for the next allocation to hit the lock
     let unknown = desired(1, &spec);
     node.want([unknown.clone()]);
     let pid = node.until(unknown.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
@@ -96,7 +96,7 @@ fn a_volume_is_deleted_when_somebody_asks_and_no_run_has_it() {
 #[test]
 fn a_volume_belongs_to_the_user_of_its_workload() {
     let mut node = Node::with(|config| config.workload_user = Some("nobody".into()));
-    // Its user must be able to pass through.
+    // The workload's user must be able to traverse these directories.
     for dir in [node.dir.path().to_owned(), node.config.data_dir.clone(), node.config.data_dir.join("allocs")] {
         fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o711)).unwrap();
     }

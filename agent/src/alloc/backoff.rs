@@ -1,28 +1,28 @@
-//! How long a copy waits before its next start.
+//! Exponential backoff between restarts of an allocation.
 
 use std::time::Duration;
 
 use optimus_common::spec::Restart;
 
-/// Shortest pause from the second restart in a row on, whatever the spec says: a copy that ends at
-/// once must not keep a core busy.
+/// Minimum delay from the second consecutive restart on, regardless of the spec. Keeps a workload that exits
+/// immediately from occupying a core.
 pub const DELAY_MIN: Duration = Duration::from_millis(100);
 
-/// What ends again and again must not keep the agent busy, whatever the spec says: from this restart in a row on the pause is at
-/// least [`LOOP_DELAY_MIN`].
+/// Number of consecutive restarts from which the delay is at least [`LOOP_DELAY_MIN`], regardless of the spec. Keeps a
+/// crash loop from loading the agent.
 const LOOP_FROM: u32 = 20;
 
-/// A row ends only with a run that was up for so long. A start costs the agent well below 50 ms of CPU time, and a loop below a
-/// hundredth of a core.
+/// Minimum delay in a crash loop, and the minimum uptime that resets the count of consecutive restarts. A start costs
+/// the agent well under 50 ms of CPU time, so a crash loop uses under 1% of a core.
 pub const LOOP_DELAY_MIN: Duration = Duration::from_secs(5);
 
-/// Part of the pause that is random. Below one half, so that pauses never shrink from one restart to the next.
+/// Random fraction of the delay. Less than one half, so that delays never shrink from one restart to the next.
 const JITTER: f64 = 0.2;
 
-/// The pause before the restart after `row` earlier ones in a row. `jitter` is in `0.0..1.0`.
+/// Returns the restart delay after `streak` consecutive restarts. `jitter` is in `0.0..1.0`.
 ///
-/// The first restart is at once; then the spec's delay, doubling, spread by up to a fifth and never
-/// above its `delay_max`, until it is a loop.
+/// The first restart is immediate. Later ones start at the spec's delay and double, with up to 20% jitter, capped at
+/// `delay_max`. In a crash loop, [`LOOP_DELAY_MIN`] overrides that cap.
 pub fn delay(policy: &Restart, row: u32, jitter: f64) -> Duration {
     let Some(doublings) = row.checked_sub(1) else { return Duration::ZERO };
     let first = policy.delay.as_duration().max(DELAY_MIN);

@@ -1,7 +1,7 @@
-//! The lease of this node's exclusive copies: until when they may run, and whether there are any.
+//! The node's lease for exclusive allocations: its expiry time, and whether any allocation needs it.
 //!
-//! The link renews it, the workers of exclusive copies pass it on to their runners, and those keep to it whether or not an agent
-//! is there.
+//! The link renews the lease. Workers of exclusive allocations forward each renewal to their runners, which enforce the
+//! expiry even if the agent is down.
 
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use tokio::sync::watch;
 
 use crate::driver::StartError;
 
-/// Longest wait of a start for a lease; then it is told why, and tried again.
+/// Maximum time a start waits for a lease. The start then fails with a reason and is retried.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Lease state shared between the link and the workers.
 pub struct Leases {
-    /// On the agent's monotonic clock; zero: there was none yet.
+    /// Expiry time on the agent's monotonic clock. Zero until the first grant.
     until: watch::Sender<Duration>,
-    /// How many workers want it.
+    /// Number of workers that need the lease.
     wanted: watch::Sender<usize>,
 }
 
@@ -28,7 +29,7 @@ impl Default for Leases {
     }
 }
 
-/// Held for as long as a copy wants the lease.
+/// Guard held while an allocation needs the lease.
 pub struct Wanted(watch::Sender<usize>);
 
 impl Drop for Wanted {
@@ -43,10 +44,10 @@ impl Leases {
         Wanted(self.wanted.clone())
     }
     pub async fn wanted(&self) {
-        // An error cannot be: the sender is in `self`.
+        // Cannot fail: `self` owns the sender.
         let _ = self.wanted.subscribe().wait_for(|n| *n > 0).await;
     }
-    /// An answer that was overtaken by a later one changes nothing.
+    /// Extends the lease. An out-of-order renewal with an earlier expiry is ignored.
     pub fn renew(&self, until: Duration) {
         self.until.send_if_modified(|held| {
             let later = until > *held;
@@ -54,16 +55,16 @@ impl Leases {
             later
         });
     }
-    /// Each renewal.
+    /// Subscribes to lease renewals.
     pub fn renewals(&self) -> watch::Receiver<Duration> {
         self.until.subscribe()
     }
 
-    /// Waits for a lease that is long enough to start with.
+    /// Waits for a lease with enough time left to start a run.
     pub async fn enough(mut renewals: watch::Receiver<Duration>, clock: &dyn Clock) -> Result<Duration, StartError> {
         let enough = async { renewals.wait_for(|until| *until >= clock.monotonic() + START_LEFT).await.map(|until| *until) };
         tokio::select! {
-            // An error cannot be but at the end of the agent, and then nobody is there to be told.
+            // Fails only at agent shutdown, when there is no one to report the error to.
             Ok(until) = enough => Ok(until),
             () = clock.sleep(WAIT_MAX) => {
                 let error = "no server has confirmed it, and an exclusive copy runs only while one does".to_owned();
@@ -88,7 +89,7 @@ mod tests {
         tokio::pin!(enough);
         assert!(tokio::time::timeout(Duration::from_millis(20), &mut enough).await.is_err());
         leases.renew(now + 3 * START_LEFT);
-        leases.renew(now + 2 * START_LEFT); // overtaken
+        leases.renew(now + 2 * START_LEFT); // out of order
         assert_eq!(enough.await.unwrap(), now + 3 * START_LEFT);
     }
 

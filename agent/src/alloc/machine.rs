@@ -1,7 +1,7 @@
-//! The life of one allocation as a pure state machine.
+//! The lifecycle of one allocation as a pure state machine.
 //!
 //! ```text
-//!            Launch             Started                Ended (restart wished)
+//!            Launch             Started                Ended (restart wanted)
 //!  Pending ----------> Starting --------> Running ------------------------------.
 //!     | Recovered         |  ^             |   | LivenessFailed                  |
 //!     '-------------------|--|-----------> |   '-----------> Ending(Restart) ----|
@@ -12,11 +12,12 @@
 //!  StopRequested:  Pending, Backoff -> Stopped;  Starting, Running, Ending -> Ending(Stop) -> Ended -> Stopped
 //! ```
 //!
-//! A copy of a job runs once: its end is `Stopped` (exit 0) or `Failed`, and `Running` ends at its timeout.
+//! A job allocation runs once. It ends in `Stopped` (exit 0) or `Failed`, and `Running` ends at its timeout.
 //!
-//! Every other state but the last two and `Running` has a deadline: [`Machine::deadline`] says when the next
-//! [`Event::Tick`] is due. At most one run is live at a time: [`Action::Start`] is only given when the
-//! run before has ended. Events that do not fit are [`Illegal`] and change nothing.
+//! `Starting`, `Ending` and `Backoff` always have a deadline: [`Machine::deadline`] returns when the next
+//! [`Event::Tick`] is due. At most one run is live at a time, because [`Action::Start`] is only emitted after the
+//! previous run has ended. An event that is invalid in the current state yields [`IllegalTransition`] and changes
+//! nothing.
 
 use std::time::Duration;
 
@@ -27,14 +28,14 @@ use optimus_common::time::{Span, Timestamp};
 use super::backoff;
 use crate::artifacts::FETCH_WITHIN;
 
-/// Longest time from asking the driver to start until it must have answered; the driver's own
-/// limits are shorter, so this one only fires when it is stuck.
+/// Maximum time for the driver to complete a start. The driver's own timeouts are shorter, so this only fires when the
+/// driver is stuck.
 pub const START_DEADLINE: Duration = Duration::from_secs(30);
-/// Added to the stop grace before the agent itself kills what is left.
+/// Extra time after the stop grace period before the agent itself kills the remaining processes.
 pub const STOP_MARGIN: Duration = Duration::from_secs(5);
-/// Pause between two attempts to kill a run that does not end.
+/// Interval between attempts to kill a run that does not exit.
 pub const KILL_AGAIN: Duration = Duration::from_secs(5);
-/// From so many restarts in a row on the reason is a crash loop.
+/// Number of consecutive restarts from which the reason is reported as a crash loop.
 pub const CRASH_LOOP_FROM: u32 = 3;
 
 /// Both clocks, read once by the caller. Deadlines use the monotonic one.
@@ -44,17 +45,17 @@ pub struct Now {
     pub mono: Duration,
 }
 
-/// What of a spec the machine obeys.
+/// The parts of a workload spec that the state machine uses.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Policy {
     pub restart: optimus_common::spec::Restart,
     pub stop_grace: Span,
-    /// A job's copy has one run: exit 0 is done, anything else has failed, and whether there is another try the
-    /// control plane decides. A service is started again.
+    /// True for jobs, which run once: exit 0 is success, anything else is failure, and the control plane decides about
+    /// retries. Services are restarted locally.
     pub run_once: bool,
-    /// Longest run.
+    /// Maximum duration of a run.
     pub timeout: Option<Span>,
-    /// Longest time for a start: [`START_DEADLINE`] and what fetching an image or an artifact may take.
+    /// Maximum duration of a start: [`START_DEADLINE`] plus the time allowed to fetch an image or artifact.
     pub start_max: Duration,
 }
 
@@ -75,41 +76,41 @@ impl Policy {
     }
 }
 
-/// What a run that is being ended is followed by.
+/// The next step after a run that is being stopped has exited.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Goal {
     Stop,
-    /// Start it again; the reason says why it was ended.
+    /// Restart the allocation. The reason says why the run was stopped.
     Restart(Reason),
-    /// It has failed and is not started again here.
+    /// Mark the allocation as failed and do not restart it on this node.
     Fail(Reason),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum State {
-    /// Taken over, nothing done yet.
+    /// Accepted, but not yet started or recovered.
     Pending,
-    /// The driver prepares and starts `attempt`.
+    /// The driver is preparing and starting `attempt`.
     Starting { attempt: u32, deadline: Duration, stop: bool },
-    /// Ends by itself, but for a job's copy at the latest after its timeout.
+    /// Running until the process exits or, for a job, until its timeout.
     Running { attempt: u32, since: Duration },
-    /// `attempt` was asked to end.
+    /// `attempt` has been asked to stop.
     Ending { attempt: u32, since: Option<Duration>, deadline: Duration, goal: Goal },
-    /// Ended; `attempt` is started at `until`.
+    /// The previous run has ended; `attempt` starts at `until`.
     Backoff { attempt: u32, until: Duration, reason: Reason },
-    /// Ended as wished. Final.
+    /// Stopped on request, or completed successfully. Final.
     Stopped { reason: Reason },
-    /// Cannot run here. Final.
+    /// Cannot run on this node. Final.
     Failed { reason: Reason },
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// Nothing of it runs: start it as this attempt.
+    /// No run exists: start this attempt.
     Launch {
         attempt: u32,
     },
-    /// A run of an earlier agent was found alive; it has been up for `up`.
+    /// A run started by a previous agent was found alive, with uptime `up`.
     Recovered {
         attempt: u32,
         up: Duration,
@@ -117,7 +118,8 @@ pub enum Event {
     Started {
         attempt: u32,
     },
-    /// The driver could not start it; nothing is left of the try. `elsewhere`: no use trying again here.
+    /// The driver failed to start the run and has cleaned up. If `elsewhere` is set, retrying on this node is
+    /// pointless.
     StartFailed {
         attempt: u32,
         reason: Reason,
@@ -144,7 +146,7 @@ pub enum Action {
     Start {
         attempt: u32,
     },
-    /// Ask it to end: signal, grace, then kill; the driver reports the end.
+    /// Stop the run gracefully: signal, grace period, then kill. The driver reports the exit.
     Stop {
         attempt: u32,
     },
@@ -154,7 +156,7 @@ pub enum Action {
     },
 }
 
-/// An event that does not fit the state. Nothing has changed.
+/// An event that is invalid in the current state. The machine is unchanged.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("event {event:?} does not fit state {state:?}")]
 pub struct Illegal {
@@ -162,21 +164,22 @@ pub struct Illegal {
     pub event: Box<Event>,
 }
 
+/// State machine of one allocation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Machine {
     policy: Policy,
     state: State,
-    /// Restarts since the copy was last up for `reset_after`.
+    /// Restarts since the allocation last stayed up for `reset_after`.
     row: u32,
 }
 
 impl Machine {
-    /// A copy of which nothing runs, as far as known. `row`: restarts in a row so far (from the ledger).
+    /// Creates a machine with no known run. `streak` is the number of consecutive restarts so far, from the ledger.
     pub fn new(policy: Policy, row: u32) -> Self {
         Machine { policy, state: State::Pending, row }
     }
 
-    /// One that ended before, so that its end is still told.
+    /// Creates a machine for an allocation that has already ended, so that its final state is still reported.
     pub fn ended(policy: Policy, state: State, row: u32) -> Self {
         Machine { policy, state, row }
     }
@@ -184,21 +187,21 @@ impl Machine {
     pub fn state(&self) -> &State {
         &self.state
     }
-    /// Restarts in a row.
+    /// Number of consecutive restarts.
     pub fn row(&self) -> u32 {
         self.row
     }
     pub fn is_final(&self) -> bool {
         matches!(self.state, State::Stopped { .. } | State::Failed { .. })
     }
-    /// The run that may have processes.
+    /// Returns the attempt that may have live processes.
     pub fn live(&self) -> Option<u32> {
         match &self.state {
             State::Starting { attempt, .. } | State::Running { attempt, .. } | State::Ending { attempt, .. } => Some(*attempt),
             _ => None,
         }
     }
-    /// When the next [`Event::Tick`] is due.
+    /// Returns when the next [`Event::Tick`] is due.
     pub fn deadline(&self) -> Option<Duration> {
         match &self.state {
             State::Starting { deadline, .. } | State::Ending { deadline, .. } => Some(*deadline),
@@ -208,7 +211,8 @@ impl Machine {
         }
     }
 
-    /// Takes an event and says what to do. Starting is the last thing of an ended run: its [`Event::Ended`] came first.
+    /// Applies an event and returns the actions to perform. A new run starts only after the previous run's
+    /// [`Event::Ended`].
     pub fn on(&mut self, event: Event, now: Now) -> Result<Vec<Action>, Illegal> {
         use State::*;
         let (state, actions) = match (self.state.clone(), event) {
@@ -216,7 +220,7 @@ impl Machine {
             (Pending | Backoff { .. }, Event::Recovered { attempt, up }) => {
                 (Running { attempt, since: now.mono.saturating_sub(up) }, vec![])
             }
-            // What an earlier agent's run came to while nobody watched.
+            // A previous agent's run ended while no agent was watching.
             (Pending, Event::Ended { attempt, reason, jitter }) => self.ended_run(attempt, Duration::ZERO, reason, jitter, now),
             (Pending, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
             (Backoff { .. }, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
@@ -234,7 +238,7 @@ impl Machine {
                     (false, false) => self.back_off(attempt, reason, jitter, now),
                 }
             }
-            // A start that may take long (an image is fetched) is given up soon once nobody wants it.
+            // Shorten the deadline of a potentially slow start (an image pull) once a stop is requested.
             (Starting { attempt, deadline, stop: false }, Event::StopRequested) => {
                 (Starting { attempt, deadline: deadline.min(now.mono + START_DEADLINE), stop: true }, vec![])
             }
@@ -269,7 +273,7 @@ impl Machine {
                 self.note_uptime(since.map_or(Duration::ZERO, |s| now.mono.saturating_sub(s)));
                 self.back_off(attempt, why, jitter, now)
             }
-            // A start that was given up may still answer before it is gone.
+            // An abandoned start may still complete before it is cancelled.
             (state @ Ending { attempt, .. }, Event::Started { attempt: started }) if attempt == started => {
                 (state, vec![Action::Kill { attempt }])
             }
@@ -284,12 +288,12 @@ impl Machine {
             (Ending { attempt, since, deadline, goal }, Event::Tick) if now.mono >= deadline => {
                 (Ending { attempt, since, deadline: now.mono + KILL_AGAIN, goal }, vec![Action::Kill { attempt }])
             }
-            // A probe's verdict on a run that is already being ended.
+            // A probe result for a run that is already stopping.
             (state @ Ending { attempt, .. }, Event::LivenessFailed { attempt: failed, .. }) if attempt == failed => (state, vec![]),
 
             (Backoff { attempt, until, .. }, Event::Tick) if now.mono >= until => self.start(attempt, now),
 
-            // Asking again, and a timer that fired early or late, are harmless.
+            // Repeated stop requests and early or late timers are harmless.
             (
                 state @ (Starting { stop: true, .. } | Ending { goal: Goal::Stop, .. } | Stopped { .. } | Failed { .. }),
                 Event::StopRequested,
@@ -310,7 +314,7 @@ impl Machine {
         (State::Ending { attempt, since, deadline, goal }, vec![Action::Stop { attempt }])
     }
 
-    /// What follows the end of a run that did not go well.
+    /// Returns the goal after a failed run: jobs fail, services restart.
     fn again(&self, why: Reason) -> Goal {
         if self.policy.run_once { Goal::Fail(why) } else { Goal::Restart(why) }
     }
@@ -323,7 +327,7 @@ impl Machine {
 
     fn ended_run(&mut self, attempt: u32, up: Duration, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
         let (up, done) = match &reason {
-            // The record knows better how long it was up than we do: it may have ended while we were away.
+            // Prefer the uptime in the exit record: the run may have ended while the agent was down.
             Reason::Exited { exit } | Reason::OutOfMemory { exit, .. } | Reason::LeaseEnded { exit } => {
                 (exit.ran_for.as_duration(), exit.code == Some(0))
             }
@@ -336,7 +340,7 @@ impl Machine {
         self.back_off(attempt, reason, jitter, now)
     }
 
-    /// Counts the restart and waits for it, or starts at once if there is nothing to wait for.
+    /// Counts the restart and enters backoff, or starts immediately if the delay is zero.
     fn back_off(&mut self, attempt: u32, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
         let pause = backoff::delay(&self.policy.restart, self.row, jitter);
         self.row = self.row.saturating_add(1);

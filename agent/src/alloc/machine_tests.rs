@@ -1,4 +1,4 @@
-//! Stories and properties of the allocation machine.
+//! Scenario and property tests of the allocation state machine.
 #![allow(clippy::unwrap_used)]
 
 use optimus_common::reason::Exit;
@@ -73,7 +73,7 @@ fn a_copy_that_was_up_for_long_starts_its_back_off_afresh() {
     assert_eq!(m.row(), 1);
 }
 
-/// Whatever its spec allows and however long it lives.
+/// The bound holds for any restart policy and any uptime.
 #[test]
 fn what_ends_for_ever_is_started_twelve_times_a_minute_at_most() {
     let hasty = Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) };
@@ -162,9 +162,9 @@ fn a_job_that_takes_too_long_is_stopped_and_has_failed() {
     assert_eq!(m.on(Event::Tick, at(60_000)).unwrap(), []);
     assert_eq!(m.on(Event::Tick, at(60_001)).unwrap(), [Action::Stop { attempt: 1 }]);
     assert_eq!(m.on(Event::Tick, at(75_001)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
-    m.on(ended(1, 0), at(75_002)).unwrap(); // too late to count as done
+    m.on(ended(1, 0), at(75_002)).unwrap(); // too late to count as success
     assert_eq!(*m.state(), State::Failed { reason: Reason::TimedOut { after: Span::secs(60) } });
-    // The time before the agent restarted counts.
+    // Uptime from before the agent restarted counts towards the timeout.
     let mut m = Machine::new(Policy { run_once: true, timeout: Some(Span::secs(60)), ..policy() }, 0);
     m.on(Event::Recovered { attempt: 1, up: Duration::from_secs(50) }, at(100_000)).unwrap();
     assert_eq!(m.on(Event::Tick, at(110_000)).unwrap(), [Action::Stop { attempt: 1 }]);
@@ -201,7 +201,7 @@ fn any_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A host that does what it is told, slowly and not always: what is really alive on it.
+/// A model of a slow and unreliable host, which tracks the runs that are actually alive.
 #[derive(Default)]
 struct Host {
     starting: Option<u32>,
@@ -217,7 +217,7 @@ impl Host {
             }
         }
     }
-    /// What happens next by itself, chosen by `dice`; always legal for what is alive.
+    /// Returns the next event, chosen by `dice`. It is always valid for the runs that are alive.
     fn event(&mut self, dice: u8, jitter: f64) -> Event {
         if let Some(attempt) = self.starting {
             return match dice % 4 {
@@ -256,7 +256,7 @@ proptest! {
             if m.on(event, at(now)).is_err() {
                 prop_assert_eq!(&m, &before);
             }
-            // A final state is never left, and every passing one has a deadline.
+            // A final state is never left, and every transient state has a deadline.
             if before.is_final() {
                 prop_assert_eq!(m.state(), before.state());
             }
@@ -279,7 +279,7 @@ proptest! {
             host.perform(&actions);
         }
         host.perform(&m.on(Event::StopRequested, at(now)).unwrap());
-        // The host may dawdle, but in the end does what it is told.
+        // The host may be slow, but eventually obeys.
         let dice = ending.into_iter().chain(std::iter::repeat_n((2, 0.0), 4));
         for (dice, jitter) in dice {
             if m.is_final() { break }

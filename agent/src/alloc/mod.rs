@@ -1,8 +1,8 @@
-//! One allocation: the pure machine that decides, and the worker that acts.
+//! Lifecycle of one allocation: a pure state machine and the worker that drives it.
 //!
-//! [`machine`] holds every decision and knows no clock, file or process. [`worker`] owns one task per
-//! allocation: it feeds events to the machine and performs the actions it answers with. [`status`]
-//! turns what the worker knows into what the control plane is told. [`lease`] is what exclusive copies run by.
+//! [`machine`] makes all decisions and does no I/O. [`worker`] runs one task per allocation, which feeds events to the
+//! machine and performs the resulting actions. [`status`] converts worker state to the status reported to the control
+//! plane. [`lease`] holds the lease that exclusive allocations need in order to run.
 
 pub mod backoff;
 pub mod lease;

@@ -1,11 +1,11 @@
-//! From what a worker knows to what the control plane is told. Pure.
+//! Pure conversions between state machine states and the status reported to the control plane.
 
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
 
 use super::machine::{Goal, State};
 
-/// Phase and reason of a machine's state; `running` is the reason of a copy that runs.
+/// Returns the phase and reason for a state. `running` is the reason to report for a running allocation.
 pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason>) {
     match state {
         State::Pending => (Phase::Pending, Some(Reason::Starting)),
@@ -19,7 +19,8 @@ pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason
     }
 }
 
-/// The end that was described so, also while something ran after it.
+/// Reconstructs the final state from a reported phase and reason, including one reported while `after_stop` was
+/// running.
 pub fn end(phase: Phase, reason: Option<Reason>) -> State {
     let reason = match reason {
         Some(Reason::AfterStopRuns { last }) => *last,

@@ -1,11 +1,11 @@
-//! The task of one allocation: feeds events to the machine and performs the actions it answers with.
+//! The per-allocation task, which feeds events to the state machine and performs the resulting actions.
 //!
-//! Takes up what an earlier agent left, or starts; then waits for whichever comes first: an order to stop, the
-//! answer of a start, the end of the run, a finding of a health check, a deadline. Dropping the task leaves the run
-//! as it is; nothing in here ends a workload because the agent ends.
+//! The worker recovers the run of a previous agent or starts a new one. It then waits for a stop request, a start
+//! result, an exit, a health check result or a deadline. Dropping the task leaves the run untouched: agent shutdown
+//! never stops a workload implicitly.
 //!
-//! [`runs`] begins and ends runs, [`checks`] asks them for their health, [`changes`] is what they take on without a restart, and
-//! [`look`] is for what tells nobody of itself. [`after_stop`] is what is done when the copy has ended.
+//! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`poll`]
+//! checks conditions that raise no event, and [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
@@ -46,40 +46,40 @@ use crate::logs;
 use crate::manager::reports::Reports;
 use crate::metrics::collector::Collector;
 
-/// How often a running copy is looked at for what raises no event (lost output).
+/// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often people are told how much of an artifact has come.
+/// Interval between progress reports for an artifact download.
 const FETCH_LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What all workers of an agent share.
+/// State shared by all workers of an agent.
 pub struct Context {
     pub env: Env,
     pub reports: Arc<Reports>,
     pub ledger: Arc<Writer>,
     /// Holds `<alloc>/<attempt>/`.
     pub allocs_dir: PathBuf,
-    /// The agent ends; runs stay.
+    /// Cancelled when the agent shuts down and leaves its runs alive.
     pub detach: CancellationToken,
-    /// The agent ends and its runs with it; they are wanted again at its next start.
+    /// Cancelled when the agent shuts down and stops its runs. They restart with the next agent.
     pub leave: CancellationToken,
-    /// Probes and workers; joined when the agent ends.
+    /// Probe and worker tasks, joined at agent shutdown.
     pub tasks: TaskTracker,
-    /// Told when a worker has ended.
+    /// Notified when a worker exits.
     pub worker_ended: Notify,
-    /// Unset: nothing is sampled.
+    /// `None` if metrics collection is disabled.
     pub metrics: Option<Collector>,
-    /// What exclusive copies run by.
+    /// The lease that exclusive allocations need in order to run.
     pub leases: Leases,
-    /// What can be gone into.
+    /// Live runs that clients can attach to.
     pub live: Live,
-    /// The last answers of health checks.
+    /// Latest health check results.
     pub checks: Arc<Results>,
-    /// Unset: nothing is fetched.
+    /// `None` if this agent does not fetch artifacts.
     pub artifacts: Option<Arc<Artifacts>>,
-    /// Unset: this agent makes no backups.
+    /// `None` if this agent does not make backups.
     pub backups: Option<Arc<Backups>>,
     pub files: Arc<Files>,
-    /// Unset: this agent builds nothing.
+    /// `None` if this agent does not run builds.
     pub builds: Option<Arc<Builds>>,
 }
 
@@ -94,9 +94,10 @@ impl Context {
 
 type Starting = Boxed<'static, Result<Arc<dyn Run>, StartError>>;
 
-/// How far workers got with an allocation, for the next one: this agent's, should one panic.
+/// Last recorded progress of an allocation. A replacement worker resumes from it after a panic.
 pub type Noted = Arc<Mutex<Option<AllocRecord>>>;
 
+/// Drives one allocation from start to its final state.
 pub struct Worker {
     ctx: Arc<Context>,
     driver: Arc<dyn Driver>,
@@ -105,48 +106,50 @@ pub struct Worker {
     stop: CancellationToken,
     updates: watch::Receiver<Arc<DesiredAlloc>>,
     noted: Noted,
-    /// Why the limits that are wanted now are not in force.
+    /// The reason the desired resource limits could not be applied.
     unfit: Option<Reason>,
     machine: Machine,
-    /// How the copy has ended, when the machine leads its `after_stop`.
+    /// Final state of the allocation itself. Set once `machine` has switched to the `after_stop` hook.
     over: Option<State>,
-    /// Something of it has run.
+    /// Whether any run of this allocation has started.
     has_run: bool,
     status: AllocStatus,
     run: Option<Arc<dyn Run>>,
     starting: Option<Starting>,
-    /// Of that start; see [`crate::driver::StartRequest::given_up`].
+    /// Cancels the start in progress; see [`crate::driver::StartRequest::cancel`].
     given_up: CancellationToken,
     probes: Option<Probes>,
-    /// Why a running copy is not as wished.
+    /// The reason a running allocation is unhealthy or degraded.
     running_reason: Option<Reason>,
-    /// It failed since it was last ready: its last lines are kept when it is stopped, for they say why.
+    /// Whether the allocation has failed since it was last ready. If so, its last log lines are kept after a stop,
+    /// because they explain the failure.
     troubled: bool,
-    /// The last attempt that was started, and how many of the numbers up to it never ran anything because an agent died.
+    /// The last attempt started. `skipped` counts the attempt numbers up to it that are not restarts, for example
+    /// because an agent died before running them.
     attempt: u32,
     skipped: u32,
     dropped_lines: u64,
     calm_looks: u32,
     looks: u32,
-    /// When the next look is due, however often it wakes up for something else.
+    /// Time of the next poll. Absolute, so that other wakeups do not postpone it.
     look_at: Duration,
-    /// When its volumes are measured again.
+    /// Time of the next volume usage measurement.
     volumes_at: Duration,
     cleaning: FuturesUnordered<Boxed<'static, ()>>,
     services: watch::Receiver<Arc<Services>>,
-    /// Its files would come out otherwise by now, and it is started anew for them at this time; and which they are.
+    /// Time of a pending restart for changed config files, and the names of those files.
     outdated: Option<(Duration, String)>,
-    /// Why they cannot be made as they should be now.
+    /// The reason the config files could not be rendered or written.
     unmade: Option<Reason>,
-    /// They are to be looked at once it has been up for a while.
+    /// Whether a config file refresh is deferred until the run has been up for a while.
     young: bool,
-    /// Of an exclusive copy: each renewal of its lease.
+    /// Lease renewals, for an exclusive allocation.
     lease: Option<(watch::Receiver<Duration>, Wanted)>,
-    /// The changes of its databases are kept while it runs.
+    /// Keeps continuous backup of the allocation's databases active while it runs.
     followed: Option<Arc<Followed>>,
 }
 
-/// What the worker woke up for.
+/// The reason the worker woke up.
 enum Woke {
     Detach,
     Stop,
@@ -156,20 +159,21 @@ enum Woke {
     Liveness(Option<Finding>),
     Deadline,
     Look,
-    /// More of what it is started from may have come.
+    /// Time to report artifact download progress.
     Fetching,
-    /// Copies of services are elsewhere.
+    /// Service endpoints changed.
     Services,
-    /// The time has come to start anew for its files.
+    /// The restart for changed config files is due.
     Outdated,
     Cleaned,
     Update,
-    /// It may run on for longer.
+    /// The lease was renewed.
     Lease,
 }
 
 impl Worker {
-    /// `stop` orders it to stop. `noted`: how far an earlier agent got with it, or an earlier worker.
+    /// Creates a worker. Cancelling `stop` stops the allocation. `checkpoint` holds the progress made by a previous
+    /// agent or worker.
     pub fn new(
         ctx: Arc<Context>,
         driver: Arc<dyn Driver>,
@@ -188,12 +192,12 @@ impl Worker {
         };
         let policy = Policy::of(&spec);
         let (machine, status, attempt, skipped) = match record {
-            // Told as it was; it stays ended.
+            // A terminal allocation stays terminal and is reported unchanged.
             Some(AllocRecord { attempt, row, skipped, over: _, status }) if status.phase.is_terminal() => {
                 (Machine::ended(policy, end(status.phase, &status), row), status, attempt, skipped)
             }
             Some(AllocRecord { attempt, row, skipped, over: _, status }) => {
-                // A restart that was counted and not yet done is counted again when its cause is read again.
+                // A pending restart is counted again when its cause is re-read, so undo the first count.
                 let row = if status.phase == Phase::Backoff { row.saturating_sub(1) } else { row };
                 (Machine::new(policy, row), status, attempt, skipped)
             }
@@ -240,12 +244,12 @@ impl Worker {
         }
     }
 
-    /// Works until the allocation has ended or the agent detaches.
+    /// Runs until the allocation reaches a final state or the agent detaches.
     pub async fn run(mut self) {
         if !self.machine.is_final() {
             self.take_up().await;
         } else if self.attempt > 0 {
-            self.clean_up(self.attempt); // the agent before may have died over it
+            self.clean_up(self.attempt); // the previous agent may have died during cleanup
         }
         self.publish();
         let mut stop_seen = false;
@@ -275,7 +279,7 @@ impl Worker {
         self.publish();
     }
 
-    /// Waits for the next thing that matters. Cancel-safe in all its parts.
+    /// Waits for the next wakeup. All branches are cancel-safe.
     async fn wake(&mut self, stop_seen: bool) -> Woke {
         let run = self.run.clone();
         let running = matches!(self.machine.state(), State::Running { .. });
@@ -311,11 +315,11 @@ impl Worker {
         }
     }
 
-    /// Finds what an earlier agent left of it, else starts.
+    /// Recovers the run left by a previous agent, or starts a new one.
     async fn take_up(&mut self) {
         let now_ready = self.status.phase == Phase::Running && self.status.ready;
         let found = self.driver.recover(self.alloc.id).await.filter(|found| match found {
-            // What comes after its end has not begun, or was cut off with the host.
+            // Ignore the ended run if the `after_stop` hook never started, or was interrupted by a host restart.
             Recovered::Ended { attempt, ended, .. } if self.over.is_some() => *attempt == self.attempt && ended.exit().is_some(),
             _ => true,
         });
@@ -343,7 +347,7 @@ impl Worker {
                 }
             }
             None if may_stop => self.feed(Event::StopRequested).await,
-            // The host has restarted under it, say. Whether a job runs again is not for the agent to decide.
+            // The run vanished, for example in a host reboot. Only the control plane may decide to rerun a job.
             None if self.spec.kind == Kind::Job && self.over.is_none() && matches!(self.status.phase, Phase::Running | Phase::Stopping) => {
                 let reason = Reason::ExitUnknown { what: "nothing of its run is left".to_owned() };
                 self.feed(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
@@ -351,7 +355,7 @@ impl Worker {
             None => {
                 let kept = logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
                 let attempt = kept.last().copied().unwrap_or(0).max(self.attempt) + 1;
-                // Starts that failed are counted; one that was cut off is only done again.
+                // A failed start counts as a restart. An interrupted start is repeated without being counted.
                 let restarts = match self.status.phase {
                     Phase::Backoff => self.status.restarts + 1,
                     _ => self.status.restarts,
@@ -362,7 +366,7 @@ impl Worker {
         }
     }
 
-    /// Gives events to the machine and performs what it says, until both are at rest.
+    /// Feeds an event to the machine and performs the resulting actions until no events remain.
     async fn feed(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -387,7 +391,7 @@ impl Worker {
         self.ctx.artifacts.as_ref().zip(self.spec.artifact).is_some_and(|(artifacts, digest)| artifacts.is_fetching(digest))
     }
 
-    /// How much of what it is started from has come, or why it does not.
+    /// Returns the artifact download progress, or the download error.
     fn fetching(&self, phase: Phase) -> Option<Reason> {
         let (artifacts, digest) = self.ctx.artifacts.as_ref().zip(self.spec.artifact).filter(|_| phase == Phase::Starting)?;
         if let Some(why) = artifacts.trouble(digest) {
@@ -397,12 +401,12 @@ impl Worker {
         Some(Reason::Fetching { done, total })
     }
 
-    /// It ends only because the agent does, and begins again with the next one.
+    /// Whether the allocation is stopping only because of agent shutdown. The next agent restarts it.
     fn is_leaving(&self) -> bool {
         self.ctx.leave.is_cancelled() && !self.stop.is_cancelled()
     }
 
-    /// Tells the control plane and the ledger what changed, if anything did.
+    /// Reports the status to the control plane and records it in the ledger, if it changed.
     fn publish(&mut self) {
         if self.is_leaving() && self.machine.is_final() && self.over.is_none() {
             // The next agent finds the ended run and starts it again.
@@ -415,7 +419,7 @@ impl Worker {
             (_, Some(last)) if self.over.is_some() && !self.machine.is_final() => {
                 (Phase::Stopping, Some(Reason::AfterStopRuns { last: Box::new(last) }))
             }
-            // Until it runs, why it did not before says more than that it starts.
+            // While starting, keep the previous failure reason, which is more informative than "starting".
             (Phase::Starting, reason) if matches!(self.status.phase, Phase::Backoff | Phase::Starting) => {
                 (Phase::Starting, self.status.reason.take().filter(|last| !last.is_calm()).or(reason))
             }
@@ -448,7 +452,8 @@ impl Worker {
         record
     }
 
-    /// The agent goes and the run stays. A start under way has been waited for, so that the next agent finds all of it.
+    /// Detaches from the run and leaves it alive. Any start in progress has already finished, so the next agent finds a
+    /// complete run.
     async fn detached(&mut self) {
         self.probes = None;
         while self.cleaning.next().await.is_some() {}
@@ -459,11 +464,11 @@ impl Worker {
     }
 }
 
-/// Where the attempts of an allocation are kept.
+/// Returns the directory that holds the attempts of an allocation.
 pub fn alloc_dir(allocs_dir: &std::path::Path, alloc: AllocId) -> PathBuf {
     allocs_dir.join(alloc.to_string())
 }
 
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::task::spawn_blocking(work).await.ok() // it panicked: logged by the runtime, and nothing hangs on it
+    tokio::task::spawn_blocking(work).await.ok() // `None` on panic, which the runtime logs; nothing depends on the result
 }

@@ -1,4 +1,4 @@
-//! A command inside a run, between its pieces and the driver.
+//! Relays the I/O of an exec session between the client and the driver.
 
 use optimus_common::attach::{End, Signal, Size, Terminal, channel};
 use optimus_common::protocol::Piece;
@@ -7,11 +7,11 @@ use tokio::sync::mpsc;
 use super::{PIECES_WAITING, Pieces};
 use crate::driver::Run;
 
-/// A command to run inside a run: as its user, with its limits, environment, files and directory.
+/// A command to execute inside a run, with the run's user, limits, environment, files and working directory.
 pub struct Command {
     pub argv: Vec<String>,
     pub terminal: Option<Terminal>,
-    /// Closed when nobody waits for it any more.
+    /// Closed when the client disconnects.
     pub input: mpsc::Receiver<Input>,
     pub output: mpsc::Sender<Output>,
 }
@@ -19,7 +19,7 @@ pub struct Command {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     Bytes(Vec<u8>),
-    /// No more bytes.
+    /// End of input.
     End,
     Resize(Size),
     Signal(i32),
@@ -31,7 +31,7 @@ pub struct Output {
     pub bytes: Vec<u8>,
 }
 
-/// How a command left.
+/// Exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Left {
     Code(i32),
@@ -46,7 +46,7 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
         while let Some(piece) = from_client.recv().await {
             let Some(piece) = read(piece) else { continue };
             if give.send(piece).await.is_err() {
-                // The command takes no more: whether somebody is still there matters all the same.
+                // The command has closed its input. Keep reading to detect a client disconnect.
                 while from_client.recv().await.is_some() {}
             }
         }
@@ -55,7 +55,7 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
         while let Some(Output { errors, bytes }) = take.recv().await {
             let channel = if errors { channel::ERRORS } else { channel::OUTPUT };
             if to_client.send(Piece { channel, bytes }).await.is_err() {
-                std::future::pending::<()>().await; // they have left, which `feed` notices
+                std::future::pending::<()>().await; // the client is gone, which `feed` detects
             }
         }
     };
@@ -73,7 +73,7 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
     }
 }
 
-/// What a command understands; anything else is passed over, as it may come from a newer client.
+/// Decodes a chunk from the client. Unknown chunks are ignored, since they may come from a newer client.
 fn read(piece: Piece) -> Option<Input> {
     let Piece { channel, bytes } = piece;
     match channel {

@@ -1,4 +1,4 @@
-//! Files of a copy, as archives. Seen from its own root, with its own rights.
+//! Copies files to and from an allocation as tar archives, using the workload's root directory and privileges.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use super::{Pieces, inside, output};
 use crate::driver::Run;
 
-/// The copy's root, and a path in it. A relative one begins where the copy works. Found with the agent's rights: a process may
-/// hide these from its own user.
+/// Opens the root directory of the process and resolves `path` in it. A relative path starts at the working directory.
+/// This uses the agent's privileges, because a process can hide both from its own user.
 fn place(pid: u32, path: &str) -> io::Result<(Root, PathBuf)> {
     let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
     let path = Path::new(path);

@@ -1,7 +1,8 @@
-//! Threads that see a run's files and network as it does, with its rights and no more.
+//! Runs work on a thread that has the credentials or network namespace of a workload process.
 //!
-//! On Linux a thread may have a user, capabilities and namespaces of its own. So no tool is needed inside, and what a copy
-//! may not read or write is not read or written for those who go into it. Such a thread does one thing and ends.
+//! On Linux each thread can have its own user, capabilities and namespaces. No helper tool is needed inside the
+//! workload, and an attached client cannot read or write anything that the workload cannot. Each thread runs one job
+//! and exits.
 
 use std::fs;
 use std::io;
@@ -10,10 +11,10 @@ use std::path::PathBuf;
 use procfs::process::Process;
 use rustix::thread::{CapabilitySet, CapabilitySets, LinkNameSpaceType, UnshareFlags};
 
-/// In place of a user or a group: none other than now.
+/// The id (-1) that makes `setresuid` and `setresgid` leave a value unchanged.
 const AS_BEFORE: u32 = u32::MAX;
 
-/// What a process may do.
+/// User, groups and capabilities of a process.
 struct Rights {
     uid: u32,
     gid: u32,
@@ -32,11 +33,11 @@ impl Rights {
         })
     }
 
-    /// Of the calling thread alone: the C library's own calls would change every thread.
+    /// Applies the credentials to the calling thread only. The libc wrappers would change every thread.
     ///
-    /// It becomes the copy's user only effectively, as for files. If it were that user altogether, the copy could kill it and the whole
-    /// agent with it: for signals the real and the saved one count. And if it stayed root but for files, it could change the kernel's
-    /// settings in `/proc/sys`, for which the effective one counts.
+    /// Only the effective (and thus the filesystem) ids change. Signal permission depends on the real and saved ids, so
+    /// changing those would let the workload kill the thread and with it the agent. Changing only the filesystem id
+    /// would leave `/proc/sys` writable, because that checks the effective id.
     fn take(&self) -> io::Result<()> {
         // SAFETY: plain system calls; the list of groups outlives its call.
         let changed = unsafe {
@@ -52,8 +53,8 @@ impl Rights {
     }
 }
 
-/// Does `work` on a thread with the rights of `pid`. Dropping the future does not stop it: `work` must end by itself once
-/// nobody is there.
+/// Runs `work` on a thread with the credentials of `pid`. Dropping the future does not stop the thread, so `work` must
+/// return once the client is gone.
 pub async fn with_rights<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     on_thread(move || {
         if rustix::process::geteuid().is_root() {
@@ -64,7 +65,7 @@ pub async fn with_rights<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io:
     .await
 }
 
-/// Does `work` on a thread in the network of `pid`.
+/// Runs `work` on a thread in the network namespace of `pid`.
 pub async fn in_network<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     on_thread(move || {
         let of = |pid: &str| PathBuf::from(format!("/proc/{pid}/ns/net"));
@@ -78,14 +79,14 @@ pub async fn in_network<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::
     .await
 }
 
-/// On a thread of its own, never to be used for anything else.
+/// Runs `work` on a dedicated thread that is never reused.
 async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (tell, told) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("inside".into()).spawn(move || {
-        // What it changes of its directory and mask is its own.
+        // Give the thread its own working directory and umask.
         // SAFETY: no descriptor is unshared.
         let done = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }.map_err(io::Error::from).and_then(|()| work());
-        let _ = tell.send(done); // nobody waits any more
+        let _ = tell.send(done); // the caller may be gone
     })?;
     told.await.unwrap_or_else(|_| Err(io::Error::other("the thread for it panicked")))
 }
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn who_reads_files_for_a_copy_cannot_be_killed_by_it_and_is_not_root() {
         if !rustix::process::geteuid().is_root() {
-            return; // only root takes the rights of others
+            return; // only root can assume other credentials
         }
         let rights = Rights { uid: 60_001, gid: 60_002, groups: vec![], capabilities: CapabilitySet::empty() };
         let looked = std::thread::spawn(move || {
@@ -111,7 +112,7 @@ mod tests {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             line.split_whitespace().map(str::to_owned).collect()
         };
-        // Real, effective, saved, and for files.
+        // Real, effective, saved and filesystem ids.
         assert_eq!(words("Uid:"), ["0", "60001", "0", "60001"]);
         assert_eq!(words("Gid:"), ["0", "60002", "0", "60002"]);
         assert!(words("CapEff:")[0].bytes().all(|digit| digit == b'0'));

@@ -1,7 +1,7 @@
-//! Going into a running copy for somebody outside: see [`optimus_common::attach`].
+//! Client access to a running allocation: exec, port forwarding and file copy. See [`optimus_common::attach`].
 //!
-//! [`command`] feeds a command that the driver runs inside, [`port`] connects to what the copy listens on, [`files`] reads and
-//! writes its files with no more rights than it has itself. Each works until it is done or dropped, and dropping ends it.
+//! [`command`] relays I/O for a command that the driver executes, [`port`] forwards a connection, and [`files`] copies
+//! files with no more privileges than the workload has. Dropping the future cancels the operation.
 
 pub mod command;
 mod files;
@@ -18,14 +18,14 @@ use tokio::sync::mpsc;
 
 use crate::driver::Run;
 
-/// How many may be inside the copies of one node at a time; further ones are refused.
+/// Maximum number of concurrent attach sessions per node. Further ones are rejected.
 pub const ATTACHED_MAX: usize = 48;
-/// Pieces that wait on either way; then the sender waits.
+/// Chunks buffered in each direction before the sender blocks.
 pub const PIECES_WAITING: usize = 4;
 
 type Runs = BTreeMap<AllocId, (WorkloadKey, Arc<dyn Run>)>;
 
-/// The live runs of this agent, for whoever wants to go inside.
+/// Live runs of this agent by allocation, for attach sessions.
 #[derive(Default)]
 pub struct Live(Mutex<Runs>);
 
@@ -42,20 +42,20 @@ impl Live {
     pub fn get(&self, alloc: AllocId) -> Option<Arc<dyn Run>> {
         self.held().get(&alloc).map(|(_, run)| Arc::clone(run))
     }
-    /// Those of a workload.
+    /// Returns the live runs of a workload.
     pub fn of(&self, key: &WorkloadKey) -> Vec<Arc<dyn Run>> {
         self.held().values().filter(|(of, _)| of == key).map(|(_, run)| Arc::clone(run)).collect()
     }
 }
 
-/// The two ways of one who is inside.
+/// Input and output channels of an attach session.
 pub struct Pieces {
-    /// Its end means that nobody is there any more.
+    /// Closed when the client disconnects.
     pub from_client: mpsc::Receiver<Piece>,
     pub to_client: mpsc::Sender<Piece>,
 }
 
-/// Does what is asked, to its end.
+/// Serves an attach request to completion.
 pub async fn serve(run: Arc<dyn Run>, ask: Ask, pieces: Pieces) -> End {
     let done = match ask {
         Ask::Exec { argv, terminal } => return command::serve(&*run, argv, terminal, pieces).await,

@@ -1,4 +1,4 @@
-//! A connection to a port that a copy listens on.
+//! Port forwarding to an allocation.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::ports;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// Passes on what goes both ways, until both have ended or the client leaves.
+/// Relays data in both directions until the workload closes the connection or the client disconnects.
 ///
-/// Only to what the copy itself listens on: on the host's network there are others.
+/// Only ports that the allocation itself listens on are allowed, because the host network has other listeners.
 pub(super) async fn forward(run: &Arc<dyn Run>, port: u16, pieces: Pieces) -> Result<(), String> {
     let pid = run.pid();
     let listener = Arc::clone(run);
@@ -38,7 +38,7 @@ pub(super) async fn forward(run: &Arc<dyn Run>, port: u16, pieces: Pieces) -> Re
         }
         Err(error) => return Err(format!("failed to connect to its port {port}: {error}")),
     };
-    let _ = stream.set_nodelay(true); // slower, not wrong
+    let _ = stream.set_nodelay(true); // failure only adds latency
     let (mut from_copy, mut to_copy) = stream.into_split();
     let Pieces { mut from_client, to_client } = pieces;
     let there = async {
@@ -54,14 +54,14 @@ pub(super) async fn forward(run: &Arc<dyn Run>, port: u16, pieces: Pieces) -> Re
     let back = async {
         let mut buffer = vec![0; PIECE_MAX];
         loop {
-            // A connection that is cut ends like one that is closed: the client's own is closed after it.
+            // Treat a reset like a normal close: the client's connection is closed either way.
             let n = from_copy.read(&mut buffer).await.unwrap_or(0);
             if to_client.send(output(buffer[..n].to_vec())).await.is_err() || n == 0 {
                 return;
             }
         }
     };
-    // Who has sent its last may still wait for an answer; who has answered for good waits for nothing.
+    // A client that has half-closed may still wait for a response. Once the workload closes its side, the session ends.
     tokio::select! {
         () = there => {}
         () = back => {}

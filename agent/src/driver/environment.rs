@@ -1,6 +1,6 @@
-//! The environment of a workload: clean, then the spec's, then what Optimus says. Pure.
+//! Builds the environment of a workload: a clean base, then the spec's variables, then those that Optimus sets. Pure.
 //!
-//! Nothing of the agent's own environment leaks in, so a workload sees the same on every node.
+//! The agent's own environment does not leak in, so a workload sees the same variables on every node.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,11 @@ use optimus_common::{Bytes, Reason};
 use super::StartError;
 use super::users::User;
 
-/// Where programs are looked for unless the spec sets `PATH`.
+/// Default `PATH`, used unless the spec sets one.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The same, and last the directory of this program: `optimus serve` is found also where it is not installed.
+/// Returns [`DEFAULT_PATH`] followed by this executable's directory, so that `optimus serve` is found even if Optimus
+/// is not installed.
 pub fn default_path() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| match uninstalled().and_then(Path::parent).and_then(Path::to_str) {
         Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
@@ -25,7 +26,7 @@ pub fn default_path() -> &'static str {
     &PATH
 }
 
-/// This program, if it is `optimus` and lies where [`DEFAULT_PATH`] does not lead.
+/// Returns the path of this executable if it is `optimus` and is outside [`DEFAULT_PATH`].
 pub fn uninstalled() -> Option<&'static Path> {
     static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         let own = std::env::current_exe().ok().filter(|own| own.ends_with("optimus"));
@@ -34,16 +35,17 @@ pub fn uninstalled() -> Option<&'static Path> {
     OWN.as_deref()
 }
 
-/// Memory that one worker of a web server is taken to need.
+/// Memory that one web server worker is assumed to need.
 const WEB_MEMORY: Bytes = Bytes::mib(512);
 
-/// The file of a run's payload, in its tmp.
+/// Name of the payload file in a run's tmp directory.
 pub const PAYLOAD: &str = "payload";
 
-/// Builds the whole environment of one run.
+/// Builds the complete environment of one run.
 ///
-/// The spec may override the base (`PATH`, `HOME`, `LANG`, `TZ`, `TMPDIR`) but not what tells the workload where and
-/// what it is: a `PORT` that is not the reserved one could never become ready. `told`: its devices, volumes and files.
+/// The spec may override the base (`PATH`, `HOME`, `LANG`, `TZ`, `TMPDIR`), but not the variables that give the
+/// workload its identity and ports: with a `PORT` other than the reserved one it could never become ready. `extra`
+/// holds the variables for devices, volumes and config files.
 pub fn build(
     alloc: &DesiredAlloc,
     spec: &WorkloadSpec,
@@ -65,14 +67,14 @@ pub fn build(
     }
     set("TMPDIR", tmp.display().to_string());
     if !alloc.ports.is_empty() {
-        // Servers with several workers (gunicorn, Node.js clusters) begin with as many as there is memory for.
+        // Multi-worker servers (gunicorn, Node.js clusters) use these to fit their worker count to the memory limit.
         set("WEB_MEMORY", (WEB_MEMORY.0 >> 20).to_string());
         set("WEB_CONCURRENCY", (spec.resources.memory_limit.0 / WEB_MEMORY.0).max(1).to_string());
     }
     for (key, value) in &spec.env {
         set(key, value.clone());
     }
-    // Others of its secrets are in files.
+    // The remaining secrets are only used in config files.
     for (key, value) in spec.secret_values.iter().filter(|(key, _)| spec.secrets.contains(*key)) {
         set(key, value.reveal().to_owned());
     }
@@ -98,7 +100,7 @@ pub fn build(
     env
 }
 
-/// What a copy of a job is told of its run. `payload` is where it sees that.
+/// Returns the variables that describe a job run. `payload` is the payload's path as the workload sees it.
 pub fn of_run(spec: &WorkloadSpec, payload: &Path) -> BTreeMap<String, String> {
     let Some(input) = spec.runs.as_ref().and_then(|runs| runs.input.as_ref()) else { return BTreeMap::new() };
     let params = input.params.iter().map(|(name, value)| (format!("OPTIMUS_PARAM_{name}"), value.clone()));
@@ -120,7 +122,8 @@ pub fn payload(spec: &WorkloadSpec) -> Option<&[u8]> {
     spec.runs.as_ref()?.input.as_ref()?.payload.as_deref()
 }
 
-/// The first secret the workload asks for and this agent was not given: nothing is started without it.
+/// Returns an error for the first secret that the workload needs and the agent did not receive. The workload must not
+/// start without it.
 pub fn missing_secret(spec: &WorkloadSpec) -> Option<StartError> {
     let name = spec.all_secrets().into_iter().find(|name| !spec.secret_values.contains_key(*name))?;
     Some(StartError::here(Reason::Missing { what: format!("the control plane gave no value of secret {name}") }))

@@ -1,5 +1,5 @@
-//! A driver without processes: each run plays the script of its spec ([`super::script`]), and a hand may play along.
-//! For tests and demos. Its runs are in memory: they do not outlive the agent.
+//! A driver for tests and demos that starts no processes. Each run follows the script in its spec ([`super::script`]),
+//! and tests can inject failures and exits. Runs live in memory and do not outlive the agent process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,24 +16,24 @@ use super::script;
 use super::{Boxed, Driver, Ended, Fingerprint, Recovered, Run, RunError, StartError, StartRequest, Stats};
 use crate::attach::command::{Command, Input, Left};
 
-/// Commands that were run inside, each with what it was given.
+/// Commands executed inside runs, each with its argv and stdin.
 pub type Commands = Arc<Mutex<Vec<(Vec<String>, Vec<u8>)>>>;
 
 #[derive(Default)]
 struct Stage {
     runs: BTreeMap<AllocId, Arc<MockRun>>,
-    /// Answers for the next starts of any allocation, first to last; then starts succeed.
+    /// Errors for the next starts of any allocation, in order. Later starts succeed.
     failures: Vec<StartError>,
     starts: u32,
     /// Runs ignore the stop signal and end only when killed.
     stubborn: bool,
     /// The next start panics.
     breaks: bool,
-    /// Unset: runs have no inside.
+    /// Log of executed commands. `None` if runs do not support exec.
     inside: Option<Commands>,
 }
 
-/// The driver and the hand that plays it. Clones share the runs, as an agent that starts again would find them.
+/// The mock driver and its test controls. Clones share the runs, so a restarted agent can recover them.
 #[derive(Clone)]
 pub struct Mock {
     env: Env,
@@ -47,30 +47,30 @@ impl Mock {
     fn lock(&self) -> MutexGuard<'_, Stage> {
         self.stage.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    /// The next start fails like this.
+    /// Makes the next start fail with `error`.
     pub fn fail_next(&self, error: StartError) {
         self.lock().failures.push(error);
     }
-    /// The next start panics, as if there was a fault of ours.
+    /// Makes the next start panic, to simulate a bug in the agent.
     pub fn break_next(&self) {
         self.lock().breaks = true;
     }
     pub fn stubborn(&self, stubborn: bool) {
         self.lock().stubborn = stubborn;
     }
-    /// From now on commands can be run inside those that start, and end well.
+    /// Enables exec in runs that start from now on. Commands are recorded and succeed.
     pub fn let_in(&self) -> Commands {
         self.lock().inside.get_or_insert_default().clone()
     }
-    /// How many starts there were.
+    /// Returns the number of starts so far.
     pub fn starts(&self) -> u32 {
         self.lock().starts
     }
-    /// Ends the run of an allocation with an exit code; false if it has none.
+    /// Ends the run of an allocation with an exit code. Returns false if it has no live run.
     pub fn exit(&self, alloc: AllocId, code: i32) -> bool {
         self.lock().runs.get(&alloc).is_some_and(|run| run.end(Some(code), None))
     }
-    /// How many runs are alive.
+    /// Returns the number of live runs.
     pub fn alive(&self) -> usize {
         self.lock().runs.values().filter(|r| r.ended.borrow().is_none()).count()
     }
@@ -84,14 +84,14 @@ struct MockRun {
     started_at: Timestamp,
     started: Duration,
     stubborn: bool,
-    /// How long it takes to end when told to. Unset: it does not.
+    /// Time to exit after a stop request. `None` if the run ignores it.
     stop: Option<Duration>,
     inside: Option<Commands>,
     ended: watch::Sender<Option<Ended>>,
 }
 
 impl MockRun {
-    /// Ends the run in a while, unless it is dropped before.
+    /// Ends the run after a delay, unless it is dropped first.
     fn later(&self, after: Duration, code: Option<i32>, signal: Option<i32>) {
         let (run, sleep) = (Weak::clone(&self.me), self.env.clock.sleep(after));
         let task = async move {

@@ -1,7 +1,7 @@
-//! What runs workloads on this host: processes, containers, and a scripted mock for tests.
+//! Workload drivers: processes, containers, and a scripted mock for tests.
 //!
-//! A [`Driver`] makes runs and finds those of an earlier agent again; a [`Run`] is one live run. Drivers never
-//! decide: whether to start again, and when, is the allocation machine's business.
+//! A [`Driver`] starts runs and recovers those of a previous agent. A [`Run`] is one live run. Drivers make no
+//! decisions: the allocation state machine decides whether and when to restart.
 
 pub mod container;
 pub mod environment;
@@ -29,48 +29,50 @@ use crate::files::disk::Made;
 use crate::metrics::group::GroupFiles;
 pub use crate::workloads::Boxed;
 
-/// What a driver can do here.
+/// Capabilities of a driver on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fingerprint {
     pub name: &'static str,
     pub usable: bool,
-    /// Limits it cannot enforce on this host and why.
+    /// Limits that the driver cannot enforce on this host, each with the reason.
     pub unenforced: Vec<String>,
 }
 
-/// What to start.
+/// Parameters for starting a run.
 #[derive(Debug, Clone)]
 pub struct StartRequest {
     pub alloc: Arc<DesiredAlloc>,
     pub spec: Arc<WorkloadSpec>,
     pub attempt: u32,
-    /// The files of its spec, to be written for whoever it runs as.
+    /// Rendered config files, to be written for the user that the run executes as.
     pub files: Option<Arc<Made>>,
-    /// Of an exclusive copy: until when it may run, on the agent's monotonic clock.
+    /// Lease expiry of an exclusive allocation, on the agent's monotonic clock.
     pub lease: Option<watch::Receiver<Duration>>,
-    /// Nobody waits for it any more, so it must not go on. Not at the end of the agent: what starts then is found by the next.
+    /// Cancelled when the start is abandoned and must not proceed. Agent shutdown does not cancel it, because the next
+    /// agent recovers whatever starts.
     pub given_up: CancellationToken,
 }
 
-/// Why a run could not be started. Nothing is left of the try.
+/// Failure to start a run. The driver has cleaned up the attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartError {
     pub reason: Reason,
-    /// No use trying again on this node with these ports.
+    /// Whether retrying on this node with these ports is pointless.
     pub elsewhere: bool,
 }
 
 impl StartError {
+    /// Creates an error that allows a retry on this node.
     pub fn here(reason: Reason) -> Self {
         StartError { reason, elsewhere: false }
     }
-    /// A step failed for a reason of the system.
+    /// Creates a retryable error for a start step that failed with a system error.
     pub fn step(step: &str, error: impl std::fmt::Display) -> Self {
         StartError::here(Reason::StartFailed { step: step.to_owned(), error: error.to_string() })
     }
 }
 
-/// The end of a run: every process of it is gone.
+/// Outcome of a run whose processes have all exited.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ended {
     /// [`Reason::Exited`], [`Reason::OutOfMemory`], [`Reason::LeaseEnded`] or [`Reason::ExitUnknown`].
@@ -78,7 +80,7 @@ pub struct Ended {
 }
 
 impl Ended {
-    /// An out-of-memory end names the limit in force, which may be another than it was started with.
+    /// Sets the memory limit reported for an OOM kill to the current limit, which may differ from the limit at start.
     pub fn with_limit(mut self, limit: Option<Bytes>) -> Self {
         if let (Reason::OutOfMemory { oom, exit }, Some(limit)) = (&mut self.reason, limit) {
             oom.limit = limit;
@@ -95,16 +97,17 @@ impl Ended {
     }
 }
 
-/// A run of an earlier agent.
+/// A run left by a previous agent.
 pub enum Recovered {
-    /// It is up; nobody noticed the change of agents.
+    /// The run is alive and was not affected by the agent restart.
     Alive(Arc<dyn Run>),
-    /// It ended while no agent was there, or its supervisor was lost and what was left has been killed. `newest`: a later
-    /// attempt may have been cut off before anything ran; its number is not used again.
+    /// The run ended while no agent was running, or its supervisor was lost and the remaining processes were killed.
+    /// `newest` is the highest attempt number: a later attempt may have been interrupted before it ran, and its number
+    /// is not reused.
     Ended { attempt: u32, newest: u32, ended: Ended },
 }
 
-/// What a run uses now.
+/// Current resource usage of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// CPU time since the start of the run.
@@ -114,16 +117,16 @@ pub struct Stats {
     pub processes: u32,
 }
 
-/// How a command inside a run ended.
+/// Result of a command executed inside a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecOutput {
     /// Exit status.
     pub code: i32,
-    /// The beginning of its output, both streams as they came.
+    /// The start of the output, with stdout and stderr interleaved.
     pub output: Vec<u8>,
 }
 
-/// Why an order to a run was not carried out.
+/// Failure of an operation on a run.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {step}")]
 pub struct RunError {
@@ -132,29 +135,32 @@ pub struct RunError {
     pub source: std::io::Error,
 }
 
-/// Makes runs of one kind. Object-safe; every future is bounded in time by the driver.
+/// Starts and recovers runs of one kind. Object-safe. The driver bounds the duration of every future.
 pub trait Driver: Send + Sync + 'static {
     fn name(&self) -> &'static str;
     fn fingerprint(&self) -> Fingerprint;
-    /// Starts a run. Dropping the future may leave a half-started run behind: [`Driver::reap`] it.
+    /// Starts a run. Dropping the future may leave a half-started run, which [`Driver::reap`] removes.
     fn start(&self, request: StartRequest) -> Boxed<'static, Result<Arc<dyn Run>, StartError>>;
-    /// Gets what runs of this spec need, without starting any.
+    /// Prefetches the image or artifact of a spec without starting a run.
     fn fetch(&self, _spec: Arc<WorkloadSpec>) -> Boxed<'static, Result<(), StartError>> {
         Box::pin(async { Ok(()) })
     }
-    /// Finds what an earlier agent started for an allocation, newest attempt; unset: nothing was ever started.
+    /// Recovers the newest attempt that a previous agent started for an allocation. Returns `None` if nothing was
+    /// started.
     fn recover(&self, alloc: AllocId) -> Boxed<'static, Option<Recovered>>;
-    /// Kills whatever exists of an attempt whose start was given up.
+    /// Kills the remains of an attempt whose start was abandoned.
     fn reap(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()>;
-    /// Kills and removes whatever exists here of allocations not in `keep`, left by a crash.
+    /// Kills and removes crash leftovers of all allocations that are not in `keep`.
     fn sweep(&self, keep: BTreeSet<AllocId>) -> Boxed<'static, ()>;
-    /// Sets other limits on a run as it is. On an error those of before are in force; the reason says what is in the way.
+    /// Changes the limits of a running attempt. On error, the previous limits stay in force and the reason names the
+    /// obstacle.
     fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> Boxed<'static, Result<(), Reason>>;
-    /// Whether somebody else has changed the limits of a run. Where only the engine could tell, nobody is asked.
+    /// Whether the limits of a run were changed externally. Returns false if finding out would need a call to the
+    /// container engine.
     fn has_drifted(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> Boxed<'static, bool> {
         Box::pin(std::future::ready(false))
     }
-    /// Removes what is kept of an ended attempt besides its output (limits, private files).
+    /// Removes the state of an ended attempt (limits, private files), except its logs.
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()>;
 }
 
@@ -164,49 +170,50 @@ pub trait Run: Send + Sync + 'static {
     /// The workload's main process.
     fn pid(&self) -> u32;
     fn started_at(&self) -> Timestamp;
-    /// How long it has been up, on a clock that does not jump.
+    /// Uptime, on a monotonic clock.
     fn up(&self) -> Duration;
-    /// Limits asked for that are not enforced.
+    /// Requested limits that are not enforced.
     fn unenforced(&self) -> Vec<String>;
-    /// Resolves at the end, at once if it is over. Cancel-safe, any number of waiters.
+    /// Resolves when the run ends, or immediately if it already has. Cancel-safe, and allows any number of waiters.
     fn wait(&self) -> Boxed<'_, Ended>;
-    /// Asks it to end: `signal`, then after `grace` SIGKILL for all of it. Returns when that is under way.
+    /// Sends `signal`, then SIGKILL to all processes after `grace`. Returns once the stop is under way.
     fn stop(&self, signal: i32, grace: Span) -> Boxed<'_, Result<(), RunError>>;
-    /// Kills every process of it now.
+    /// Kills all processes of the run immediately.
     fn kill(&self) -> Boxed<'_, Result<(), RunError>>;
-    /// Its processes. Blocking but short; bounded by its pids limit.
+    /// Returns the run's process ids. Blocks briefly; the list is bounded by the pids limit.
     fn pids(&self) -> Vec<u32>;
     fn stats(&self) -> Result<Stats, RunError>;
-    /// Where its use of resources can be read again and again; unset when it is not to be had.
+    /// Returns the cgroup files for sampling resource usage, if available.
     fn group_files(&self) -> Option<GroupFiles> {
         None
     }
-    /// Bytes in its private tmp. Blocking; unset where there is none, or it cannot be seen.
+    /// Returns the size of the run's private tmp directory, or `None` if it has none or it is unreadable. Blocking.
     fn disk_used(&self) -> Option<Bytes> {
         None
     }
-    /// Lines of output lost because the disk is full, so far.
+    /// Number of log lines dropped so far because the disk was full.
     fn dropped_lines(&self) -> u64;
-    /// Why nothing is known of it at the moment, or it is not as wished, though it has not ended.
+    /// Returns the reason that a run that has not ended is degraded or in an unknown state.
     fn trouble(&self) -> Option<Reason> {
         None
     }
-    /// An exclusive one may run until then, on the agent's monotonic clock.
+    /// Extends the lease of an exclusive run to `until`, on the agent's monotonic clock.
     fn lease(&self, until: Duration) -> Boxed<'_, Result<(), RunError>>;
-    /// Sends its main process a signal.
+    /// Sends a signal to the main process.
     fn signal(&self, signal: i32) -> Boxed<'_, Result<(), RunError>>;
-    /// Runs a command inside it, to its end or until nobody gives it input any more; dropping the future ends it too. The
-    /// error is for people.
+    /// Executes a command inside the run until it exits or its input channel closes. Dropping the future kills the
+    /// command. The error is a user-facing message.
     fn inside(&self, command: Command) -> Boxed<'_, Result<Left, String>>;
 }
 
-/// Most bytes of a command's output that are kept.
+/// Maximum number of bytes kept of a command's output.
 const OUTPUT_MAX: usize = 4 << 10;
 
-/// Runs a command inside a run, at most `longest`, and keeps the beginning of its output. The error is for people.
+/// Executes a command inside a run with a timeout, and captures the start of its output. The error is a user-facing
+/// message.
 pub async fn exec(run: &dyn Run, argv: Vec<String>, longest: Duration) -> Result<ExecOutput, String> {
     let (there, input) = mpsc::channel(1);
-    let _ = there.try_send(Input::End); // there is room for one
+    let _ = there.try_send(Input::End); // the channel has capacity for one message
     let (give, mut take) = mpsc::channel::<Output>(1);
     let command = run.inside(Command { argv, terminal: None, input, output: give });
     let collect = async {

@@ -1,7 +1,8 @@
-//! A user of its own for each workload that names none, so that others can neither read its secrets and files nor end it.
+//! Dynamic users: each workload that specifies no user gets its own, so that other workloads cannot read its secrets
+//! and files or kill it.
 //!
-//! Its number follows from its name: the same on every node, so that a volume that is restored elsewhere still belongs to it. Which
-//! numbers are given here stands in a directory, a file each, for the rare case that two names ask for the same one.
+//! The uid is derived from the workload's name. It is the same on every node, so a volume restored elsewhere keeps the
+//! right owner. Assigned uids are recorded in a directory, one file each, to resolve the rare hash collision.
 
 use std::fs;
 use std::io;
@@ -15,20 +16,21 @@ use optimus_common::spec::WorkloadSpec;
 use super::users::User;
 use crate::manager::make_dir;
 
-/// The first number and how many: in what systemd's table of users calls unused, so nobody else gives them away.
+/// Start and size of the uid range. It lies in a block that systemd's uid table lists as unused, so nothing else
+/// assigns these ids.
 const FIRST: u32 = 0x7000_0000;
 const COUNT: u32 = 1 << 27;
-/// Those after them, and as many: whom the users of containers that build images are outside of them.
+/// The following range of the same size, to which the users of image build containers are mapped on the host.
 pub const OF_IMAGES: (u32, u32) = (FIRST + COUNT, COUNT);
-/// Numbers tried until one is free.
+/// Maximum number of uids tried in search of a free one.
 const TRIES: u32 = 1000;
 
-/// Whom workloads run as that name no user.
+/// The user for workloads that do not specify one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkloadUser {
-    /// Each as one of its own. Needs root.
+    /// Each workload gets a dynamic user. Requires root.
     Own,
-    /// All of them as this one of the host.
+    /// All workloads run as this host user.
     Named(String),
 }
 
@@ -38,9 +40,10 @@ impl From<&str> for WorkloadUser {
     }
 }
 
-/// The user of a copy; its home is `home`. `dir` holds the numbers that are taken. Blocking.
+/// Returns the dynamic user of an allocation, with home directory `home`. `dir` records the assigned uids. Blocking.
 ///
-/// Volumes are seen by all workloads of an environment that name them, so those that use any are one user.
+/// A volume is visible to every workload of the environment that names it, so all of the environment's workloads with
+/// volumes share one user.
 pub fn of(dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec, home: &Path) -> io::Result<User> {
     let key = &alloc.key;
     let (who, name) = if spec.placement.volumes.is_empty() {
@@ -52,27 +55,27 @@ pub fn of(dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec, home: &Path) ->
     Ok(User { name, uid: number, gid: number, home: home.display().to_string(), groups: vec![number] })
 }
 
-/// Why no workload gets one here, if the numbers are not [there](are_there). As one user all of them could read the secrets of each,
-/// which only an operator may choose.
+/// Returns the reason to reject a start if the uid range is not [available](is_range_available). Sharing one user would
+/// let workloads read each other's secrets, which only an operator may choose.
 pub fn refusal(are_there: bool) -> Option<Reason> {
     let why = "this host gives the agent too few users; set `user`, or start the agent with `--workload-user NAME` to run all as one";
     (!are_there).then(|| Reason::LimitNotEnforceable { what: "a user of its own".to_owned(), why: why.to_owned() })
 }
 
-/// Whether all these numbers mean somebody here: an agent in a container may have few.
+/// Whether the whole uid range is mapped. An agent inside a container may have only a few uids.
 pub fn are_there() -> bool {
     are_all_in(fs::read_to_string("/proc/self/uid_map"))
 }
 
 fn are_all_in(uid_map: io::Result<String>) -> bool {
     match uid_map {
-        // A kernel without user namespaces has no such list: every number means somebody.
+        // A kernel without user namespaces has no uid map, and every uid is valid.
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
         uid_map => is_mapped(&uid_map.unwrap_or_default()),
     }
 }
 
-/// A line: first inside, first outside, how many.
+/// Whether `uid_map` covers the range. Each line holds the first inner id, the first outer id and a count.
 fn is_mapped(uid_map: &str) -> bool {
     uid_map.lines().any(|line| {
         let mut numbers = line.split_ascii_whitespace().map(str::parse::<u64>);
@@ -104,8 +107,8 @@ fn claim(dir: &Path, who: &str) -> io::Result<u32> {
     Err(io::Error::other(format!("{TRIES} users of {} are taken", dir.display())))
 }
 
-/// The host's lists of users and groups with this one in them, for it to see in their place: many programs ask who they are,
-/// and some do not start without an answer. Gives each file with the place where it is seen.
+/// Writes copies of the host's `passwd` and `group` files that include `user`, because many programs look up their own
+/// user and some fail without it. Returns (source, target) pairs to bind-mount.
 pub fn lists(dir: &Path, user: &User) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     let User { name, uid, gid, home, groups: _ } = user;
     let mut binds = Vec::new();
@@ -113,7 +116,7 @@ pub fn lists(dir: &Path, user: &User) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let host = Path::new("/etc").join(list);
         let mut text = match fs::read(&host) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // nothing to lay it over, and nobody looks there
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // no file to mount over, so nothing reads it
             Err(error) => return Err(error),
         };
         if text.last().is_some_and(|last| *last != b'\n') {
@@ -150,7 +153,7 @@ mod tests {
         assert_ne!(web.uid, of(&here, &other, &plain).uid);
         assert_eq!(of(&here, &one, &with_volume), of(&here, &other, &with_volume));
         assert_ne!(of(&here, &one, &with_volume).uid, web.uid);
-        // Whoever has a number keeps it.
+        // An assigned uid stays with its holder.
         fs::write(there.path().join(web.uid.to_string()), "somebody/else").unwrap();
         assert_eq!(of(&there, &one, &plain).uid, web.uid + 1);
     }

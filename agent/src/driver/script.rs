@@ -1,38 +1,38 @@
-//! What a mock copy does, as its spec says: for tests, demos and simulated agents.
+//! Scripts that define the behavior of mock allocations, for tests, demos and simulated agents.
 //!
-//! The script is the variable `MOCK` of the spec's environment, words in any order:
+//! The script is the `MOCK` variable of the spec's environment. It lists directives in any order:
 //!
-//! | word | meaning |
+//! | directive | meaning |
 //! |---|---|
-//! | `start=200ms` | takes so long to start |
-//! | `ready=1s`, `ready=never` | becomes ready so long after it runs (simulated agents only; a real one asks the check) |
-//! | `crash=5s` | ends so long after each start |
-//! | `code=3` | with this exit code; 1 unless said |
-//! | `crashes=2` | only the first so many times; then it stays up |
-//! | `fail` | cannot be started on any node |
-//! | `stop=500ms`, `stop=never` | ends so long after it is told to; `never`: only when killed |
+//! | `start=200ms` | time to start |
+//! | `ready=1s`, `ready=never` | time from start to ready (simulated agents only; a real agent runs the health check) |
+//! | `crash=5s` | exits this long after each start |
+//! | `code=3` | exit code of a crash; 1 by default |
+//! | `crashes=2` | crashes only this many times, then stays up |
+//! | `fail` | fails to start on every node |
+//! | `stop=500ms`, `stop=never` | time to exit after a stop request; `never` exits only when killed |
 //!
-//! An empty script is a copy that is up at once and ends at once when told to.
+//! With an empty script, the allocation starts and stops immediately.
 
 use std::time::Duration;
 
 use optimus_common::Span;
 use optimus_common::spec::WorkloadSpec;
 
-/// The variable that holds it.
+/// Environment variable that holds the script.
 pub const VARIABLE: &str = "MOCK";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
     pub start: Duration,
-    /// Unset: never.
+    /// `None` means never ready.
     pub ready: Option<Duration>,
     pub crash: Option<Duration>,
     pub code: i32,
-    /// Unset: every time.
+    /// `None` means that every run crashes.
     pub crashes: Option<u32>,
     pub fail: bool,
-    /// Unset: only when killed.
+    /// `None` means that the run exits only when killed.
     pub stop: Option<Duration>,
 }
 
@@ -50,7 +50,7 @@ impl Default for Script {
     }
 }
 
-/// A script that cannot be read.
+/// An invalid directive in a script.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{word}` is no word of a mock's script")]
 pub struct ScriptError {
@@ -78,12 +78,12 @@ impl Script {
         Ok(script)
     }
 
-    /// The script of a spec; without one, that of a copy that behaves.
+    /// Parses the script of a spec. Defaults to a well-behaved allocation.
     pub fn of(spec: &WorkloadSpec) -> Result<Self, ScriptError> {
         spec.env.get(VARIABLE).map_or_else(|| Ok(Script::default()), |text| Script::parse(text))
     }
 
-    /// How long the run of an attempt (the first is 0) lasts by itself. Unset: until it is stopped.
+    /// Returns how long an attempt (numbered from 0) runs before it crashes, or `None` if it runs until stopped.
     pub fn lasts(&self, attempt: u32) -> Option<Duration> {
         self.crash.filter(|_| self.crashes.is_none_or(|times| attempt < times))
     }

@@ -1,4 +1,4 @@
-//! Users of the host, as its own databases know them (also through NSS).
+//! Looks up host users in the system databases, including NSS.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -15,9 +15,9 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// Longest user record that is read.
+/// Maximum size of a user record.
 const RECORD_MAX: usize = 1 << 20;
-/// Most groups of a user that are taken over.
+/// Maximum number of groups read for a user.
 const GROUPS_MAX: usize = 4096;
 
 /// Looks a user up by name. Blocking: a directory service may be asked.
@@ -37,7 +37,7 @@ pub fn by_uid(uid: u32) -> io::Result<Option<User>> {
     })
 }
 
-/// The user this process runs as; one without a name gets its number for one.
+/// Returns the user that this process runs as. A user without a name is named after its uid.
 pub fn current() -> User {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     by_uid(uid).ok().flatten().unwrap_or_else(|| User { name: uid.to_string(), uid, gid, home: "/".into(), groups: vec![gid] })
@@ -59,7 +59,7 @@ fn lookup(call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut l
                 return Ok(Some(User { name, uid: record.pw_uid, gid: record.pw_gid, home, groups }));
             }
             libc::ERANGE if buffer.len() < RECORD_MAX => buffer.resize(buffer.len() * 4, 0),
-            // What "no such user" may look like, says the manual.
+            // The manual lists these as possible results for "no such user".
             libc::ENOENT | libc::ESRCH => return Ok(None),
             code => return Err(io::Error::from_raw_os_error(code)),
         }

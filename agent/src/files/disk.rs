@@ -1,7 +1,7 @@
-//! Files of copies on a tmpfs: `<tmpfs>/<owner>.files/<alloc>/<attempt>/<name>`.
+//! Stores the config files of allocations on a tmpfs: `<tmpfs>/<owner>.files/<alloc>/<attempt>/<name>`.
 //!
-//! The directories are the agent's, so that no workload can put a link where a file is to be written; each file belongs to the
-//! user who reads it. A reboot takes them all, and so does the end of their run.
+//! The agent owns the directories, so no workload can plant a symlink where a file will be written. Each file is owned
+//! by the user that reads it. The files disappear when their run ends or the host reboots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,28 +14,29 @@ use optimus_common::AllocId;
 use optimus_common::spec::OnChange;
 use zeroize::Zeroizing;
 
-/// Where Linux has a tmpfs. The first one that is, and that we may write to, is taken.
+/// Usual tmpfs mount points. The first that is a writable tmpfs is used.
 const CANDIDATES: [&str; 2] = ["/run", "/dev/shm"];
 const TMPFS: i64 = 0x0102_1994;
 const RAMFS: i64 = 0x8584_58f6;
-/// Directories that are looked through at a start; there are never near so many.
+/// Maximum number of directories examined in the startup sweep. Far more than ever exist.
 const DIRS_MAX: usize = 100_000;
 
-/// The directory of this agent's files. It is there while there are any.
+/// The tmpfs directory for this agent's files, or the reason there is none. The directory exists only while it has
+/// files.
 #[derive(Debug, Clone)]
 pub struct Place(Result<PathBuf, String>);
 
-/// One file of a copy.
+/// One rendered config file.
 #[derive(Clone)]
 pub struct File {
-    /// May be in a directory of its own: `identity/vault`.
+    /// Relative path, which may include a subdirectory: `identity/vault`.
     pub name: String,
     pub at: Option<PathBuf>,
     pub on_change: OnChange,
     pub bytes: Zeroizing<Vec<u8>>,
-    /// What it gives the process as variables.
+    /// Environment variables that the file defines for the process.
     pub variables: Vec<(String, Zeroizing<String>)>,
-    /// The variable that says where it is.
+    /// Environment variables that are set to the file's path.
     pub told_by: Vec<String>,
 }
 
@@ -45,23 +46,23 @@ impl fmt::Debug for File {
     }
 }
 
-/// The files of one run, not written yet.
+/// The rendered files of one run, not yet written.
 #[derive(Debug, Clone)]
 pub struct Made {
     pub dir: PathBuf,
     pub files: Vec<File>,
 }
 
-/// Who may read the files.
+/// The user that may read the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
-    /// The user who makes them.
+    /// The agent's own user.
     Ourselves,
     User {
         uid: u32,
         gid: u32,
     },
-    /// Whoever the processes of a container run as. On the host nobody else gets as far as to them.
+    /// Any user inside the container. On the host, the parent directory keeps other users out.
     Container,
 }
 
@@ -76,19 +77,19 @@ impl Place {
         Place(found.ok_or_else(|| format!("neither {} is a tmpfs the agent may write to", CANDIDATES.join(" nor "))))
     }
 
-    /// Where the files of a run are.
+    /// Returns the directory for the files of a run.
     ///
     /// # Errors
-    /// Why there is no place.
+    /// Fails if no writable tmpfs is available.
     pub fn dir(&self, alloc: AllocId, attempt: u32) -> Result<PathBuf, String> {
         self.0.as_ref().map(|root| root.join(alloc.to_string()).join(attempt.to_string())).map_err(Clone::clone)
     }
 
-    /// Makes a directory for something small of the agent's own, which has to be written also when its disk is full. What is left of it
-    /// the next agent removes.
+    /// Creates a directory for small agent files that must be writable even when the disk is full. The next agent
+    /// removes any leftovers.
     ///
     /// # Errors
-    /// When there is no place, or somebody else was there first.
+    /// Fails if no writable tmpfs is available, or another user owns the directory.
     pub fn room(&self, name: &str) -> io::Result<PathBuf> {
         let root = self.0.as_ref().map_err(|why| io::Error::other(why.as_str()))?;
         make_dir(root, 0o711)?;
@@ -102,11 +103,11 @@ impl Place {
         let Ok(dir) = self.dir(alloc, attempt) else { return };
         remove(&dir);
         for above in dir.ancestors().skip(1).take(2) {
-            let _ = fs::remove_dir(above); // others are in it, mostly
+            let _ = fs::remove_dir(above); // usually not empty
         }
     }
 
-    /// Removes what a crash left of copies that are not in `keep`. Blocking.
+    /// Removes crash leftovers of allocations that are not in `keep`. Blocking.
     pub fn sweep(&self, keep: &BTreeSet<AllocId>) {
         let Ok(root) = &self.0 else { return };
         for entry in fs::read_dir(root).into_iter().flatten().take(DIRS_MAX).flatten() {
@@ -114,7 +115,7 @@ impl Place {
                 remove(&entry.path());
             }
         }
-        let _ = fs::remove_dir(root); // there are some, mostly
+        let _ = fs::remove_dir(root); // usually not empty
     }
 }
 
@@ -127,22 +128,22 @@ fn remove(dir: &Path) {
     }
 }
 
-/// A directory that is ours, whatever was there before.
+/// Creates a directory, or verifies that the agent owns the existing one, and sets its mode.
 fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
     match DirBuilder::new().mode(mode).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    // `/dev/shm` is open to everybody: somebody else may have been here first.
+    // `/dev/shm` is world-writable, so another user may have created the path first.
     let meta = fs::symlink_metadata(dir)?;
     if !meta.is_dir() || meta.uid() != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("{} belongs to somebody else", dir.display())));
     }
-    fs::set_permissions(dir, Permissions::from_mode(mode)) // the umask may have taken bits
+    fs::set_permissions(dir, Permissions::from_mode(mode)) // the umask may have cleared bits
 }
 
 impl Made {
-    /// The variables of a process that sees the files in `dir`: those that are in them, and where they are.
+    /// Returns the environment for a process that sees the files in `dir`: the variables they define, and their paths.
     pub fn variables(&self, dir: &Path) -> BTreeMap<String, String> {
         let mut told = BTreeMap::from([("OPTIMUS_FILES".to_owned(), dir.display().to_string())]);
         for File { name, variables, told_by, .. } in &self.files {
@@ -152,10 +153,10 @@ impl Made {
         told
     }
 
-    /// Writes them for a run that is about to start, and removes those of earlier ones of the same copy. Blocking.
+    /// Writes the files for a run that is about to start, and removes those of the allocation's earlier runs. Blocking.
     ///
     /// # Errors
-    /// When the tmpfs is full, say.
+    /// Fails if, for example, the tmpfs is full.
     pub fn write(&self, reader: Reader) -> io::Result<()> {
         let (Some(of_alloc), Some(root)) = (self.dir.parent(), self.dir.parent().and_then(Path::parent)) else {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -181,18 +182,18 @@ impl Made {
         })
     }
 
-    /// Brings the files of a running copy up to date, but for those it is restarted for. Gives what happens for each that
-    /// would be another now, with its name. Blocking.
+    /// Updates the files of a running allocation, except those that require a restart. Returns the name and `on_change`
+    /// action of each changed file. Blocking.
     ///
     /// # Errors
-    /// When one cannot be read or written.
+    /// Fails if a file cannot be read or written.
     pub fn refresh(&self) -> io::Result<Vec<(String, OnChange)>> {
         let mut changed = Vec::new();
         for file in &self.files {
             let path = self.dir.join(&file.name);
             match fs::read(&path).map(Zeroizing::new) {
                 Ok(held) if held == file.bytes => continue,
-                // Nobody needed it written: its run is played.
+                // The file was never written, because the run is simulated.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 held => drop(held?),
             }
@@ -204,7 +205,7 @@ impl Made {
             let owner = Some((meta.uid(), meta.gid())).filter(|_| rustix::process::geteuid().is_root());
             match file.at {
                 None => write(&path, &file.bytes, owner, meta.mode() & 0o777)?,
-                // Another file in its place would not be seen where this one is mounted.
+                // Overwrite in place: a replacement file would not be visible through the bind mount.
                 Some(_) => {
                     fs::set_permissions(&path, Permissions::from_mode(meta.mode() | 0o200))?;
                     let written = fs::write(&path, &file.bytes);
@@ -217,10 +218,10 @@ impl Made {
     }
 }
 
-/// Whole, or not at all: readers may look at any moment.
+/// Writes a file atomically, since the workload may read it at any time.
 fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>, mode: u32) -> io::Result<()> {
     let beside = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
-    let _ = fs::remove_file(&beside); // of a write that was cut off
+    let _ = fs::remove_file(&beside); // left by an interrupted write
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
     file.write_all(bytes)?;
     if let Some((uid, gid)) = owner {
@@ -267,7 +268,7 @@ mod tests {
         assert_eq!(made("two").variables(Path::new("/run/optimus"))["TOKEN"], "/run/optimus/identity/vault");
         let seen = fs::metadata(dir.join("seen")).unwrap();
         assert_eq!((seen.ino(), seen.mode() & 0o777), (inode, 0o400), "the same file, as it is mounted");
-        // The next run leaves nothing of the one before, and the end nothing at all.
+        // A new run removes the files of the previous run, and the end of the allocation removes everything.
         let next = Made { dir: place.dir(id, 2).unwrap(), ..made("two") };
         next.write(Reader::Ourselves).unwrap();
         assert!(!dir.exists());

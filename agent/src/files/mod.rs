@@ -1,7 +1,8 @@
-//! The files that are made for copies: settings, secrets, and the tokens by which they prove who they are.
+//! Renders the config files of allocations: settings, secrets and workload identity tokens.
 //!
-//! What a template may name is in the spec, in the node's facts and in what servers told of services, which is kept on disk,
-//! sealed: files are made also while no server can be reached. They lie on a tmpfs ([`disk`]) and go with their run.
+//! Templates can refer to the spec, the node's facts and the service endpoints sent by the servers. The endpoints are
+//! cached on disk, encrypted, so files can be rendered while no server is reachable. The files live on a tmpfs
+//! ([`disk`]) and are removed with their run.
 
 pub mod disk;
 
@@ -24,22 +25,23 @@ use zeroize::Zeroizing;
 use self::disk::{File, Made, Place};
 use crate::ledger::{KIND_SERVICES, Sealer, chain};
 
-/// Longest wait of a start for services that its files name; well below what a start may take.
+/// Maximum time a start waits for the services that its templates refer to. Well below the start deadline.
 const SERVICES_WAIT: Duration = Duration::from_secs(15);
-/// What was told of services, in the agent's data directory.
+/// Name of the service endpoint cache in the agent's data directory.
 const KEPT: &str = "services";
 
+/// Endpoints of each service that templates on this node refer to.
 pub type Services = BTreeMap<WorkloadKey, Vec<ServiceCopy>>;
 
-/// Whether a copy gets any.
+/// Whether a spec has config files or identity tokens.
 pub fn has_any(spec: &WorkloadSpec) -> bool {
     !spec.inside.files.is_empty() || !spec.inside.identity.is_empty()
 }
 
-/// Whom tokens for Amazon are made for, and where its libraries look for one.
+/// The audience of tokens for AWS, and the variable in which AWS SDKs expect the token's path.
 const AMAZON: (&str, &str) = ("sts.amazonaws.com", "AWS_WEB_IDENTITY_TOKEN_FILE");
 
-/// The tokens it proves itself with, each in a file that stays where it is while its text changes.
+/// Returns one file per workload identity token. The path stays the same when the token is renewed.
 fn tokens(spec: &WorkloadSpec) -> impl Iterator<Item = File> + '_ {
     spec.inside.identity_tokens.iter().map(|(name, token)| File {
         name: format!("identity/{name}"),
@@ -55,10 +57,10 @@ fn tokens(spec: &WorkloadSpec) -> impl Iterator<Item = File> + '_ {
     })
 }
 
-/// Makes the files of this node's copies.
+/// Renders config files for this node's allocations.
 pub struct Files {
     place: Place,
-    /// Unset: what is told of services is forgotten with the agent.
+    /// Location and key of the endpoint cache. If `None`, endpoints are kept only in memory.
     kept: Option<(PathBuf, Sealer)>,
     writing: Mutex<()>,
     services: watch::Sender<Arc<Services>>,
@@ -66,7 +68,8 @@ pub struct Files {
 }
 
 impl Files {
-    /// `owner` names the directory on the tmpfs; two agents on a host need two. `kept`: the agent's data directory.
+    /// Creates the renderer. `owner` names the directory on the tmpfs, and must differ between agents on one host.
+    /// `cache` is the agent's data directory and the key for the endpoint cache.
     pub fn new(owner: &str, kept: Option<(PathBuf, Sealer)>) -> Self {
         let kept = kept.map(|(dir, sealer)| (dir.join(KEPT), sealer));
         let known = kept.as_ref().and_then(|(path, sealer)| read(path, sealer)).unwrap_or_default();
@@ -84,12 +87,12 @@ impl Files {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = Node { name, address, arch, pool, labels };
     }
 
-    /// Wakes at each change of services.
+    /// Subscribes to changes of service endpoints.
     pub fn changes(&self) -> watch::Receiver<Arc<Services>> {
         self.services.subscribe()
     }
 
-    /// Takes what a server says of all services that copies of this node name.
+    /// Applies a server's update of all services that this node's allocations refer to.
     pub fn tell(&self, services: &Blob) {
         let told: Vec<Service> = match services.open() {
             Ok(told) => told,
@@ -103,7 +106,7 @@ impl Files {
         });
     }
 
-    /// Writes down what was told last. Blocking.
+    /// Writes the latest service endpoints to the cache. Blocking.
     pub fn keep(&self) {
         let Some((path, sealer)) = &self.kept else { return };
         let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -115,9 +118,9 @@ impl Files {
         }
     }
 
-    /// What a template of the copy sees.
+    /// Builds the template context of an allocation.
     fn view(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> View {
-        // As the copy is told by `PORT`: in a container another than on the host.
+        // Use the same ports as the `PORT` variables. Inside a container they can differ from the host's.
         let port = |(name, host): &(String, u16)| match &spec.driver {
             Driver::Container(container) => (as_named(name), container.inner_port(name, *host)),
             Driver::Process => (as_named(name), *host),
@@ -144,11 +147,11 @@ impl Files {
         view
     }
 
-    /// [`Files::make`] for a copy that is to start. Where a service it names is not there yet, it is waited for a little: both may
-    /// have been deployed together.
+    /// Like [`ConfigFileRenderer::render`], for an allocation that is about to start. Waits briefly for missing
+    /// services, which may have been deployed at the same time.
     ///
     /// # Errors
-    /// Why one of them cannot be made.
+    /// Returns the reason that a file cannot be rendered.
     pub async fn make_to_start(
         &self,
         alloc: &DesiredAlloc,
@@ -173,7 +176,8 @@ impl Files {
         }
     }
 
-    /// The files of a copy as they would be now, without those that cannot be made, and why the first of these cannot.
+    /// Renders the files of an allocation from current data. Returns the files that rendered, and the reason for the
+    /// first failure.
     pub fn make(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec, attempt: u32) -> (Option<Made>, Option<Reason>) {
         if !has_any(spec) {
             return (None, None);
@@ -183,7 +187,7 @@ impl Files {
             Err(error) => return (None, Some(Reason::StartFailed { step: "make its files".to_owned(), error })),
         };
         let view = self.view(alloc, spec);
-        // The next set of the control plane may have it.
+        // A missing token may arrive with the next desired set.
         let untold = spec.inside.identity.keys().find(|name| !spec.inside.identity_tokens.contains_key(*name));
         let mut failed = untold.map(|name| Reason::Missing { what: format!("the control plane gave no token for identity {name} yet") });
         let mut made = Made { dir, files: tokens(spec).collect() };
@@ -204,8 +208,8 @@ fn file_of(name: &str, file: &ConfigFile, view: &View) -> Result<File, String> {
     Ok(File { name: name.to_owned(), at, on_change: file.on_change, bytes, variables, told_by: vec![] })
 }
 
-/// What was told before, but for what is said now. A service without a copy that serves keeps its last ones: a file that
-/// names none would break whoever reads it, and when they are back they may be where they were.
+/// Applies a service update. A service with no serving replica keeps its last endpoints: an empty list would break
+/// readers of the file, and the replicas may return at the same addresses.
 fn merged(known: &Services, told: Vec<Service>) -> Services {
     let last = |key: &WorkloadKey| known.get(key).cloned().unwrap_or_default();
     told.into_iter().map(|Service { key, copies }| if copies.is_empty() { (key.clone(), last(&key)) } else { (key, copies) }).collect()

@@ -1,8 +1,8 @@
-//! Asks a copy once: over HTTP or gRPC, by opening a connection, or by a command inside it. What it answers is a text for people,
-//! good or bad: `HTTP 200`, `connection refused`.
+//! Performs one health check: HTTP, gRPC, TCP connect, or a command inside the run. Both success and failure yield a
+//! user-facing text, such as `HTTP 200` or `connection refused`.
 //!
-//! Every question has one time limit over all its steps, reads at most [`BODY_MAX`] bytes of body, follows no
-//! redirect and goes to 127.0.0.1 only.
+//! Each check has one timeout across all its steps, reads at most [`BODY_MAX`] bytes of body, follows no redirects, and
+//! connects only to 127.0.0.1.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use super::{grpc, tls};
 use crate::driver::{ExecOutput, Run, exec};
 use crate::ports;
 
-/// Most bytes of an answer's body that are read.
+/// Maximum number of response body bytes read.
 pub const BODY_MAX: usize = 4 << 10;
-/// Most characters of a body that go into a reason.
+/// Maximum number of body characters quoted in a reason.
 const EXCERPT_MAX: usize = 160;
 
-/// What is asked, for people: `GET http://127.0.0.1:20001/healthz`.
+/// Describes a check for users: `GET http://127.0.0.1:20001/healthz`.
 pub fn describe(probe: &Probe, port: u16) -> String {
     let host = || probe.host.as_ref().map(|host| format!(" for {host}")).unwrap_or_default();
     match &probe.check {
@@ -36,7 +36,7 @@ pub fn describe(probe: &Probe, port: u16) -> String {
     }
 }
 
-/// Asks once by a command inside the run.
+/// Performs a command check inside the run.
 pub async fn ask_inside(run: &dyn Run, argv: &[String], timeout: Duration) -> Result<String, String> {
     let ExecOutput { code, output } = exec(run, argv.to_vec(), timeout).await?;
     let excerpt = excerpt(&output);
@@ -44,7 +44,7 @@ pub async fn ask_inside(run: &dyn Run, argv: &[String], timeout: Duration) -> Re
     if code == 0 { Ok(text) } else { Err(text) }
 }
 
-/// Asks once.
+/// Performs an HTTP, HTTPS, TCP or gRPC check.
 pub async fn ask(probe: &Probe, port: u16) -> Result<String, String> {
     let host = probe.host.as_deref();
     let asked = async {
@@ -62,7 +62,7 @@ pub async fn ask(probe: &Probe, port: u16) -> Result<String, String> {
     }
 }
 
-/// Whether somebody listens on a port inside a container. What cannot be seen is taken to be so.
+/// Checks that a process listens on `port` inside a container. Passes if that cannot be determined.
 pub async fn listens(pid: u32, port: u16) -> Result<(), String> {
     match tokio::task::spawn_blocking(move || ports::is_listened_on(pid, port)).await {
         Ok(Some(false)) => Err(format!("nothing listens on port {port} inside")),
@@ -100,13 +100,13 @@ async fn http(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str
                 Some(Err(_)) | None => break,
             }
             if body.len() >= EXCERPT_MAX * 4 {
-                break; // more than is shown
+                break; // already more than the excerpt shows
             }
         }
         let excerpt = excerpt(&body);
         Err(if excerpt.is_empty() { format!("HTTP {}", status.as_u16()) } else { format!("HTTP {}: {excerpt}", status.as_u16()) })
     };
-    // The connection is driven beside the exchange and dropped with it: no task outlives the question.
+    // Drive the connection alongside the request and drop both together, so that no task outlives the check.
     tokio::pin!(connection);
     tokio::pin!(exchange);
     let mut connection_done = false;
@@ -140,7 +140,7 @@ fn plain(error: &std::io::Error) -> String {
     }
 }
 
-/// The beginning of a body as one line of printable text.
+/// Returns the start of a body as one line of printable text.
 fn excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let words: Vec<&str> = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|w| !w.is_empty()).collect();
@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// Within five seconds.
+    /// Builds a probe with a five-second timeout.
     fn of(check: Check) -> Probe {
         Probe { timeout: Span::secs(5), ..crate::testing::probe(check) }
     }
@@ -258,7 +258,7 @@ mod tests {
         let short = Probe { timeout: Span::millis(50), ..of(Check::Http { path: "/".into() }) };
         let silent = ask(&short, server(b"", true).await).await;
         assert_eq!(silent, Err("no answer within 50ms".into()));
-        // Nor is one that comes byte by byte and never ends.
+        // A response that trickles in forever also times out.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {

@@ -1,6 +1,6 @@
-//! The standard gRPC health protocol (`grpc.health.v1.Health/Check`), as much of it as one question needs.
+//! Minimal client for the standard gRPC health protocol (`grpc.health.v1.Health/Check`).
 //!
-//! The request has one field and the answer one number, so they are written and read here.
+//! The request has one field and the response one number, so both are encoded by hand.
 
 use bytes::Bytes;
 use http::{Method, Request, header};
@@ -8,12 +8,12 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-/// Most bytes of an answer that are read.
+/// Maximum number of response bytes read.
 const ANSWER_MAX: usize = 4 << 10;
-/// What precedes a message: whether it is compressed, and its length.
+/// Size of the message prefix: a compression flag and the length.
 const HEAD: usize = 5;
 
-/// Asks once whether `service` (empty: the server as a whole) is served.
+/// Checks whether `service` is serving. An empty name means the whole server.
 pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, String> {
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(|e| format!("the answer is not HTTP/2: {e}"))?;
@@ -58,14 +58,14 @@ pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, 
             None => Err("the answer is not that of a health check".to_owned()),
         }
     };
-    // The connection is driven beside the exchange and dropped with it.
+    // Drive the connection alongside the request and drop both together.
     tokio::select! {
         answer = exchange => answer,
         ended = connection => Err(ended.map_or_else(|e| e.to_string(), |()| "connection closed without an answer".to_owned())),
     }
 }
 
-/// `HealthCheckRequest { service }` with its head.
+/// Encodes `HealthCheckRequest { service }` with its prefix.
 fn question(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
@@ -84,7 +84,7 @@ fn question(service: &str) -> Vec<u8> {
     bytes
 }
 
-/// `status` of a `HealthCheckResponse`; a field that is left out is 0.
+/// Decodes the `status` of a `HealthCheckResponse`. An omitted field is 0.
 fn status(answer: &[u8]) -> Option<u64> {
     let length = u32::from_be_bytes(answer.get(1..HEAD)?.try_into().ok()?) as usize;
     let message = answer.get(HEAD..HEAD + length).filter(|_| answer[0] == 0)?;
@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// Answers one question with these bytes and this status.
+    /// Starts a server that answers one request with this body and gRPC status.
     async fn server(answer: &'static [u8], status: &'static str) -> u16 {
         use http_body_util::StreamBody;
         use hyper::body::Frame;

@@ -1,8 +1,8 @@
-//! Health checks: is a copy ready for traffic, is it stuck.
+//! Readiness and liveness checks.
 //!
-//! [`probe_state`] turns single answers into a verdict (thresholds, grace) and decides when to ask next; it
-//! is pure. [`check`] asks once, bounded in time and bytes. [`prober`] is the loop between the two, and [`results`] keeps the
-//! last answers.
+//! [`check`] performs one check, bounded in time and size. [`probe_state`] is pure: it turns results into a verdict
+//! (thresholds, grace period) and schedules the next check. [`prober`] is the loop that connects them, and [`results`]
+//! keeps the latest results.
 
 pub mod check;
 mod grpc;

@@ -1,33 +1,33 @@
-//! From single answers of a check to a verdict. Pure.
+//! Pure logic that turns individual check results into a verdict.
 
 use std::time::Duration;
 
 use optimus_common::spec::Probe;
 
-/// First pause between two checks of a copy that has not been good yet.
+/// Initial interval between checks of a run that has not yet been healthy.
 ///
-/// Growing by a quarter each time up to the probe's interval, so that a fast starter is seen at once and
-/// the wait added to any start stays a fraction of it.
+/// It grows by 25% per check, up to the probe's interval. A fast start is thus detected at once, and the detection
+/// delay stays a fraction of any start time.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const GROWTH: f64 = 1.25;
 
-/// What the answers so far come to.
+/// Health verdict from the results so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not known yet: neither threshold was reached since the start.
+    /// Neither threshold has been reached since the start.
     Unknown,
     Good,
     Bad,
 }
 
-/// Counts the answers of one check of one run.
+/// Counts consecutive results of one check of one run.
 #[derive(Debug, Clone)]
 pub struct ProbeState {
     interval: Duration,
     grace: Duration,
     healthy_after: u32,
     unhealthy_after: u32,
-    /// Ask fast until first good.
+    /// Check at short intervals until the run is first healthy.
     eager: bool,
     pause: Duration,
     verdict: Verdict,
@@ -36,7 +36,7 @@ pub struct ProbeState {
 }
 
 impl ProbeState {
-    /// `eager`: ask in quick succession until it is good for the first time (readiness).
+    /// Creates the state. With `eager` (readiness), checks come at short intervals until the run is first healthy.
     pub fn new(probe: &Probe, eager: bool) -> Self {
         let interval = probe.interval.as_duration().max(FIRST_PAUSE);
         ProbeState {
@@ -52,7 +52,7 @@ impl ProbeState {
         }
     }
 
-    /// One that was good when it was last looked at (by the agent before this one).
+    /// Creates the state for a run that the previous agent last saw healthy.
     pub fn resumed_good(probe: &Probe) -> Self {
         ProbeState { verdict: Verdict::Good, eager: false, ..ProbeState::new(probe, false) }
     }
@@ -61,7 +61,7 @@ impl ProbeState {
         self.verdict
     }
 
-    /// Takes one answer given `up` after the start of the run.
+    /// Records one result, obtained at uptime `up`, and returns the verdict.
     pub fn answer(&mut self, good: bool, up: Duration) -> Verdict {
         if good {
             self.good_in_a_row = self.good_in_a_row.saturating_add(1);
@@ -72,7 +72,7 @@ impl ProbeState {
             }
         } else {
             self.good_in_a_row = 0;
-            // In the grace a copy that has not been good yet is expected to fail; one that was good is not.
+            // Failures in the grace period are expected and not counted, unless the run has already been healthy.
             if up >= self.grace || self.verdict == Verdict::Good {
                 self.bad_in_a_row = self.bad_in_a_row.saturating_add(1);
             }
@@ -83,7 +83,7 @@ impl ProbeState {
         self.verdict
     }
 
-    /// How long to wait before asking again.
+    /// Returns the delay before the next check.
     pub fn pause(&mut self) -> Duration {
         if !self.eager {
             return self.interval;

@@ -1,4 +1,4 @@
-//! The loop that asks one check of one run until it is dropped.
+//! The loop that repeats one health check of one run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,45 +15,46 @@ use super::results::Results;
 use crate::driver::Run;
 use crate::isolation::group_of;
 
-/// A first failure is not told before the run has had this long: until then "starting" says it better.
+/// Failures are not reported before this uptime, because "starting" describes the run better until then.
 pub const QUIET: Duration = Duration::from_secs(1);
 
-/// What a prober has to say. Only changes are told.
+/// Health reported by a prober. Only changes are sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
     Good,
-    /// The check fails, but not often enough to count.
+    /// The check is failing, but has not reached the threshold.
     Failing {
         probe: String,
         last: String,
     },
-    /// It failed `unhealthy_after` times in a row.
+    /// The check failed `unhealthy_after` times in a row.
     Bad {
         probe: String,
         last: String,
     },
 }
 
-/// What to ask, and where.
+/// The check that a prober runs, and its target.
 #[derive(Clone)]
 pub struct Question {
     pub probe: Probe,
-    /// Zero for a check that asks none.
+    /// Host port. Zero for a command check.
     pub port: u16,
-    /// The port inside, where the one of the host is a container engine's: that takes connections before the program does.
+    /// Container port to verify as well, if the engine publishes the host port. The engine accepts connections before
+    /// the program listens.
     pub inside: Option<u16>,
-    /// Whom a command is given to.
+    /// The run in which a command check executes.
     pub run: Arc<dyn Run>,
-    /// When the run started, on the monotonic clock.
+    /// Start time of the run, on the monotonic clock.
     pub started: Duration,
-    /// Ask in quick succession until first good.
+    /// Check at short intervals until the run is first healthy.
     pub eager: bool,
-    /// It was good when last looked at.
+    /// Whether the run was healthy when last checked.
     pub resumed_good: bool,
     pub tell: Tell,
 }
 
-/// Where each answer is kept.
+/// Destination for the individual check results.
 #[derive(Clone)]
 pub struct Tell {
     pub alloc: AllocId,
@@ -62,7 +63,7 @@ pub struct Tell {
     pub to: Arc<Results>,
 }
 
-/// Asks for ever, telling `out` what changes; ends when `out` closes or its task is dropped.
+/// Repeats the check and sends changes to `out`, until `out` closes or the task is dropped.
 pub async fn run(question: Question, clock: Arc<dyn Clock>, out: mpsc::Sender<Finding>) {
     let Question { probe, port, inside, run, started, eager, resumed_good, tell } = question;
     let Tell { alloc, check: name, to: results } = tell;
@@ -93,19 +94,19 @@ pub async fn run(question: Question, clock: Arc<dyn Clock>, out: mpsc::Sender<Fi
                 took: clock.monotonic().saturating_sub(began).into(),
             },
         );
-        // It stands still for a backup: that it does not answer says nothing of it.
+        // Ignore failures while the run is frozen for a backup.
         if answer.is_err() && group_of(run.pid()).is_some_and(|group| group.is_frozen()) {
             continue;
         }
         let before = state.verdict();
         let verdict = state.answer(answer.is_ok(), up);
         let finding = match (verdict, answer) {
-            (Verdict::Good, _) => Finding::Good, // a few failures of a good copy are not told
+            (Verdict::Good, _) => Finding::Good, // isolated failures of a healthy run are not reported
             (Verdict::Bad, Err(last)) => Finding::Bad { probe: check::describe(&probe, port), last },
             (Verdict::Unknown, Err(last)) if up >= QUIET => Finding::Failing { probe: check::describe(&probe, port), last },
             (Verdict::Unknown | Verdict::Bad, _) => continue,
         };
-        // A verdict of bad repeats after a good one in between; otherwise the same finding is told once.
+        // Send the same outcome only once, unless the verdict changed in between.
         if told.as_ref() != Some(&finding) || verdict != before {
             if out.send(finding.clone()).await.is_err() {
                 return;

@@ -1,4 +1,4 @@
-//! The last answers of each copy's checks, for people who ask why.
+//! Recent health check results of each allocation, for troubleshooting.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -6,9 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use optimus_common::AllocId;
 use optimus_common::api::v1::CheckResult;
 
-/// Answers kept of each copy, over all its checks.
+/// Number of results kept per allocation, across all its checks.
 pub const RESULTS_KEPT: usize = 50;
 
+/// Bounded history of check results by allocation.
 #[derive(Default)]
 pub struct Results(Mutex<BTreeMap<AllocId, VecDeque<CheckResult>>>);
 
@@ -21,7 +22,7 @@ impl Results {
         }
         results.push_back(result);
     }
-    /// Oldest first.
+    /// Returns the results of an allocation, oldest first.
     pub fn of(&self, alloc: AllocId) -> Vec<CheckResult> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&alloc).into_iter().flatten().cloned().collect()
     }

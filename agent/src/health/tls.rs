@@ -1,7 +1,7 @@
-//! TLS to a copy on this host.
+//! TLS client for health checks on this host.
 //!
-//! Its certificate is for the name its users know, often from an authority of its own, and the way leads over loopback: whose it is
-//! says nothing of the copy's health.
+//! Certificates are not verified. A workload's certificate is issued for its public name, often by a private CA, and
+//! the connection goes over loopback, so the certificate's identity says nothing about health.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
@@ -21,10 +21,10 @@ static CLIENT: LazyLock<Result<TlsConnector, Error>> = LazyLock::new(|| {
     Ok(TlsConnector::from(Arc::new(config.dangerous().with_custom_certificate_verifier(any).with_no_client_auth())))
 });
 
-/// The error is for people.
+/// Performs the TLS handshake. The error is a user-facing message.
 pub async fn over(stream: TcpStream, host: Option<&str>) -> Result<TlsStream<TcpStream>, String> {
     let client = CLIENT.as_ref().map_err(ToString::to_string)?;
-    // Without the port, which a name for a request may have.
+    // Strip the port that a Host value may include.
     let name = host.map(|host| host.rsplit_once(':').map_or(host, |(name, _)| name).to_owned());
     let name = name
         .and_then(|name| ServerName::try_from(name).ok())
@@ -35,7 +35,7 @@ pub async fn over(stream: TcpStream, host: Option<&str>) -> Result<TlsStream<Tcp
     })
 }
 
-/// Takes every certificate whose holder has its key.
+/// Accepts any certificate, as long as the server proves that it holds the key.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

@@ -1,20 +1,20 @@
-//! The little of the kernel's own machine that we use: loading programs of a few instructions.
+//! Minimal loader for small eBPF programs.
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
-/// One instruction.
+/// One eBPF instruction.
 #[repr(C)]
 #[derive(Debug, Clone, Copy)]
 pub struct Instruction {
     pub code: u8,
-    /// Destination in the low half, source in the high half.
+    /// Destination register in the low nibble, source register in the high nibble.
     pub registers: u8,
     pub offset: i16,
     pub value: i32,
 }
 
-/// An instruction, shorter.
+/// Shorthand constructor for an [`Instruction`].
 pub const fn op(code: u8, registers: u8, offset: i16, value: i32) -> Instruction {
     Instruction { code, registers, offset, value }
 }
@@ -22,7 +22,7 @@ pub const fn op(code: u8, registers: u8, offset: i16, value: i32) -> Instruction
 // The few codes used here, from linux/bpf.h.
 pub const LOAD_WORD: u8 = 0x61; // LDX | MEM | W
 pub const STORE_WORD: u8 = 0x62; // ST | MEM | W
-pub const LOAD_MAP: u8 = 0x18; // LD | IMM | DW, of two instructions
+pub const LOAD_MAP: u8 = 0x18; // LD | IMM | DW, occupies two instructions
 pub const AND: u8 = 0x54; // ALU | AND | K, 32 bits
 pub const ADD: u8 = 0x07; // ALU64 | ADD | K
 pub const COPY: u8 = 0xbf; // ALU64 | MOV | X
@@ -32,7 +32,7 @@ pub const UNLESS_EQUAL: u8 = 0x55; // JMP | JNE | K
 pub const CALL: u8 = 0x85; // JMP | CALL
 pub const EXIT: u8 = 0x95; // JMP | EXIT
 
-/// `union bpf_attr` of `BPF_PROG_LOAD`, as far as it is used.
+/// The used part of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
 #[derive(Default)]
 struct Load {
@@ -53,18 +53,19 @@ struct Load {
 const PROG_LOAD: libc::c_int = 5;
 
 pub fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
-    // SAFETY: the attributes live through the call and their size is given; pointers in them are the caller's.
+    // SAFETY: `attributes` outlives the call and its size is passed. The caller is responsible for any pointers in it.
     let answer = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
     if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(answer as i32) }
 }
 
-/// [`bpf`] for commands that make a descriptor.
+/// [`bpf`] for commands that return a file descriptor.
 pub fn make<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
-    // SAFETY: the kernel has just made this descriptor for us.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     bpf(command, attributes).map(|made| unsafe { OwnedFd::from_raw_fd(made) })
 }
 
-/// Gives a program to the kernel, which checks it. `attached_as`: 0 where the type says enough.
+/// Loads a program into the kernel, which verifies it. `attached_as` is the expected attach type, or 0 if the program
+/// type needs none.
 pub fn load(program_type: u32, attached_as: u32, program: &[Instruction]) -> io::Result<OwnedFd> {
     let load = Load {
         program_type,

@@ -1,4 +1,4 @@
-//! Which control groups this host has, and whether we may use them.
+//! Detects the host's cgroup hierarchy and whether the agent may use it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use super::{IO, IO_V1};
 
-/// v1: decides which device files may be opened. Not a limit: a host without it runs what asks for no device.
+/// The v1 controller for device access. A host without it can still run workloads that request no device.
 pub(super) const DEVICES: &str = "devices";
 
 /// Controllers that a host may lack.
 pub(super) const OPTIONAL: [&str; 2] = [DEVICES, IO_V1];
 
-/// Controllers a run's limits need, by their v1 names.
+/// Controllers that resource limits require, by their v1 names.
 pub(super) const CONTROLLERS: [&str; 5] = ["cpu", "cpuacct", "memory", "pids", "freezer"];
 
-/// Where the agent itself is in a unit that was delegated to it.
+/// Leaf cgroup that holds the agent itself inside a delegated systemd unit.
 pub(super) const LEAF: &str = "agent";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,11 +24,11 @@ pub enum Version {
     V2,
 }
 
-/// Where the controllers are.
+/// The cgroup version and mount points of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hierarchy {
     pub version: Version,
-    /// v1 controllers beside a v2 mount without them.
+    /// Whether v1 controllers are mounted beside a v2 mount that lacks them.
     pub hybrid: bool,
     /// v1: mount point by controller. v2: the one mount point under every controller it offers.
     pub mounts: BTreeMap<String, PathBuf>,
@@ -36,13 +36,14 @@ pub struct Hierarchy {
     pub delegated: Option<PathBuf>,
 }
 
+/// Result of cgroup detection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Detected {
     Usable(Hierarchy),
     None { why: String },
 }
 
-/// Looks at this host.
+/// Detects the cgroup hierarchy of this host.
 pub fn detect() -> Detected {
     let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") else {
         return Detected::None { why: "/proc/self/mountinfo cannot be read".into() };
@@ -71,14 +72,14 @@ pub fn detect() -> Detected {
     if let Some(mount) = hierarchy.mounts.values().find(|m| !writable(m)) {
         return Detected::None { why: format!("{} is not writable: run as root", mount.display()) };
     }
-    // By one name everywhere but in the kernel.
+    // Use the v2 name for the I/O controller everywhere except in kernel paths.
     if let Some(mount) = hierarchy.mounts.remove(IO_V1) {
         hierarchy.mounts.insert(IO.to_owned(), mount);
     }
     Detected::Usable(hierarchy)
 }
 
-/// The hierarchy that `/proc/self/mountinfo` shows. For v2, the mount point stands under the empty name.
+/// Parses the hierarchy from `/proc/self/mountinfo`. For v2, the mount point is stored under the empty name.
 fn from_mountinfo(text: &str) -> Option<Hierarchy> {
     let (mut v1, mut v2) = (BTreeMap::new(), None);
     for line in text.lines() {
@@ -128,18 +129,19 @@ fn unescape(text: &str) -> String {
     out
 }
 
-/// Our own place in the v2 tree, from `/proc/self/cgroup`, without the leading slash.
+/// Returns this process's v2 cgroup path from `/proc/self/cgroup`, without the leading slash.
 fn own_v2_path(text: &str) -> Option<PathBuf> {
     text.lines().find_map(|l| l.strip_prefix("0::/")).map(PathBuf::from)
 }
 
-/// Which unit may have been handed to us, by our own place: who looked here before has moved us into the leaf.
+/// Returns the cgroups that may be the delegated unit: this process's own, preceded by its parent if an earlier call
+/// moved the process into the leaf.
 fn units(own: &Path) -> impl Iterator<Item = &Path> {
     let above = own.parent().filter(|_| own.ends_with(LEAF));
     above.into_iter().chain([own]).filter(|unit| !unit.as_os_str().is_empty())
 }
 
-/// systemd marks what it hands over with an extended attribute.
+/// Whether systemd has delegated a unit, which it marks with an extended attribute.
 fn is_delegated(unit: &Path) -> bool {
     let mut value = [0u8; 8];
     ["trusted.delegate", "user.delegate"]
@@ -147,7 +149,7 @@ fn is_delegated(unit: &Path) -> bool {
         .any(|name| rustix::fs::getxattr(unit, *name, &mut value[..]).is_ok_and(|n| value[..n].starts_with(b"1")))
 }
 
-/// Whether a group could be made here: read-only mounts and missing rights both say no.
+/// Whether a cgroup could be created in `dir`. False for read-only mounts and for missing permissions.
 fn writable(dir: &Path) -> bool {
     rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok()
 }

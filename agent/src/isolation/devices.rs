@@ -1,7 +1,7 @@
-//! Which device files a group may open: on v1 its `devices` controller, on v2 a program the kernel asks at each open.
+//! Device access control for a cgroup: the `devices` controller on v1, and an eBPF program that runs at each open on
+//! v2.
 //!
-//! Nothing is taken away from a group but the devices it is kept from: what a host lets its users open is the host's
-//! business.
+//! Only the listed devices are denied. Access to all others follows the host's permissions.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -12,10 +12,10 @@ use std::path::Path;
 
 use super::bpf::{self, AND, EXIT, Instruction, LOAD_WORD, SET, UNLESS_EQUAL, op};
 
-/// Most devices a group can be kept from: the kernel bounds the program.
+/// Maximum number of denied devices, since the kernel limits program size.
 pub const NODES_MAX: usize = 512;
 
-/// A device file by what the kernel knows it as, whatever its path.
+/// A device identified by type and numbers, independent of its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeviceNode {
     pub block: bool,
@@ -24,7 +24,7 @@ pub struct DeviceNode {
 }
 
 impl DeviceNode {
-    /// The device behind a path; an error for what is no device file.
+    /// Returns the device at `path`. Fails if the path is not a device file.
     pub fn of(path: &Path) -> io::Result<DeviceNode> {
         let meta = fs::metadata(path)?;
         let kind = meta.file_type();
@@ -35,7 +35,7 @@ impl DeviceNode {
     }
 }
 
-/// As v1 reads it: `c 195:0`.
+/// Formats the device in v1 syntax: `c 195:0`.
 impl fmt::Display for DeviceNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DeviceNode { block, major, minor } = self;
@@ -46,9 +46,9 @@ impl fmt::Display for DeviceNode {
 const BLOCK: i32 = 1; // BPF_DEVCG_DEV_BLOCK
 const CHARACTER: i32 = 2; // BPF_DEVCG_DEV_CHAR
 
-/// Answers 0 (refused) for each of the nodes and 1 for all others.
+/// Builds a program that returns 0 (deny) for each of `nodes` and 1 for all other devices.
 fn program(nodes: &[DeviceNode]) -> Vec<Instruction> {
-    // r1 points to { type in the low half of a word, major, minor }: to r2, r3, r4.
+    // r1 points to { type in the low half of a word, major, minor }. Load them into r2, r3 and r4.
     let mut program = vec![op(LOAD_WORD, 0x12, 0, 0), op(AND, 2, 0, 0xffff), op(LOAD_WORD, 0x13, 4, 0), op(LOAD_WORD, 0x14, 8, 0)];
     for node in nodes {
         program.extend([
@@ -75,10 +75,10 @@ struct Attach {
 const PROG_ATTACH: libc::c_int = 8;
 const TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
-/// Programs of groups above and of others at this one are asked too, and all must agree.
+/// Programs of ancestor cgroups and other programs on this cgroup also run, and all must allow the access.
 const ALLOW_MULTI: u32 = 2;
 
-/// Attaches a program to a v2 group that refuses these devices. It lives as long as the group.
+/// Attaches a program that denies these devices to a v2 cgroup. The program lives as long as the cgroup.
 pub fn attach(dir: &Path, nodes: &[DeviceNode]) -> io::Result<()> {
     if nodes.len() > NODES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("more than {NODES_MAX} devices")));
@@ -109,7 +109,7 @@ mod tests {
         let program = program(&[node, node]);
         assert_eq!(program.len(), 4 + 2 * 5 + 2);
         assert_eq!(program[5].value, 195);
-        // A mismatch jumps to the next test: 4, 3 and 2 instructions on.
+        // A mismatch jumps to the next test, skipping 4, 3 or 2 instructions.
         assert_eq!([program[4].offset, program[5].offset, program[6].offset], [4, 3, 2]);
         assert_eq!((program[14].code, program[14].value, program[15].code), (SET, 1, EXIT));
     }

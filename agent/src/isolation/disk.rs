@@ -1,7 +1,7 @@
-//! How much a group may read from and write to a disk in a second.
+//! Disk I/O rate limits for a cgroup.
 //!
-//! The kernel limits whole disks, not partitions. What it writes later by itself counts on v2, where the file system takes part; v1
-//! counts only what is read, or written past the cache.
+//! The kernel limits whole disks, not partitions. On v2, writeback counts if the file system supports it. v1 counts
+//! only reads and direct writes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,15 +15,15 @@ use super::detect::Version;
 use super::group::{Group, not_written, write};
 use super::{IO, SetLimitError};
 
-/// A whole disk, by its numbers: `8:0`.
+/// A whole disk, identified by its device numbers: `8:0`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk(String);
 
 impl Disk {
-    /// The one that holds a path. The error says why there is none to limit; it is for people.
+    /// Returns the disk that holds `path`. The error is a user-facing message that says why there is none to limit.
     pub fn of(path: &Path) -> Result<Disk, String> {
         let device = fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?.dev();
-        // Some file systems (btrfs) are on a disk under a number of their own.
+        // Some file systems (btrfs) report an anonymous device number instead of their disk's.
         let device = if major(device) == 0 { source(&format!("0:{}", minor(device)))? } else { device };
         let known = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
         let mut own = fs::canonicalize(&known).map_err(|error| format!("{}: {error}", known.display()))?;
@@ -35,7 +35,7 @@ impl Disk {
     }
 }
 
-/// The device that a file system without one of its own says it is on.
+/// Returns the mount source device of a file system with an anonymous device number.
 fn source(numbers: &str) -> Result<u64, String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
     let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(numbers));
@@ -47,7 +47,7 @@ fn source(numbers: &str) -> Result<u64, String> {
 
 /// The names of the four limits on v2, in the order of [`values`].
 const KEYS: [&str; 4] = ["rbps", "wbps", "riops", "wiops"];
-/// Their files on v1.
+/// The v1 files for the same four limits.
 const FILES: [&str; 4] = [
     "blkio.throttle.read_bps_device",
     "blkio.throttle.write_bps_device",
@@ -61,7 +61,7 @@ fn values(io: &Io) -> [Option<u64>; 4] {
 }
 
 impl Group {
-    /// Sets the limits of one disk; what is unset there is not limited. Each is read back.
+    /// Sets the I/O limits for one disk and verifies them by reading them back. Unset values are unlimited.
     pub fn limit_io(&self, disk: &Disk, io: &Io) -> Result<(), SetLimitError> {
         if self.io_limits(disk) == *io {
             return Ok(());
@@ -76,7 +76,7 @@ impl Group {
         Err(not_written(&path, &format!("{io:?}"), std::io::ErrorKind::InvalidInput.into()))
     }
 
-    /// What is written where to set the limits of one disk.
+    /// Returns the (file, line) writes that set the limits for one disk.
     pub(super) fn io_lines(&self, disk: &Disk, io: &Io) -> Result<Vec<(PathBuf, String)>, SetLimitError> {
         match self.version() {
             Version::V2 => {
@@ -92,7 +92,7 @@ impl Group {
         }
     }
 
-    /// Those of one disk, as the kernel holds them.
+    /// Reads the current limits for one disk from the kernel.
     pub fn io_limits(&self, disk: &Disk) -> Io {
         let line = |file: &str| {
             let text = fs::read_to_string(self.existing(IO, file, "io.max")?).ok()?;

@@ -1,4 +1,4 @@
-//! One group: its limits, its processes, what it has used.
+//! One cgroup: its limits, processes and resource usage.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,24 +21,26 @@ use super::disk::Disk;
 use super::{IO, IO_V1, Limits, SetLimitError, Usage};
 use crate::metrics::group::GroupFiles;
 
-/// CFS period. Short enough that a throttled request waits less than a blink.
+/// CFS period. Short enough that throttling adds no noticeable delay to a request.
 const PERIOD_USEC: u64 = 100_000;
 /// The kernel's smallest quota.
 const QUOTA_MIN_USEC: u64 = 1000;
-/// v2: this part below its limit the kernel begins to take back what it can, and slows the group down a little, so that a peak
-/// is not at once a kill and want of memory shows before. Narrow: a leak is to end, not to crawl.
+/// On v2, `memory.high` is 1/64 below the limit. The kernel then reclaims and throttles first, so a spike is not an
+/// immediate kill and memory pressure is visible earlier. The margin is narrow so that a leak ends in a kill instead of
+/// a crawl.
 const HIGH_BELOW: u64 = 64;
-/// v1 says that there is no limit with the largest number of whole pages, which is above this whatever their size.
+/// v1 reports "no limit" as the largest whole number of pages, which exceeds this value for any page size.
 const V1_UNLIMITED: u64 = 1 << 62;
-/// Tries and pause while a killed group empties; an uninterruptible process may outlast them.
+/// Retries and delay while a killed cgroup empties. An uninterruptible process may outlast them.
 const TRIES: u32 = 400;
 const PAUSE: Duration = Duration::from_millis(5);
-/// Tries and pause while a v1 group freezes; one with a process in an uninterruptible wait never does.
+/// Retries and delay while a v1 cgroup freezes. One with a process in uninterruptible sleep never does.
 const FREEZE_TRIES: u32 = 50;
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
-/// Most directories of one group looked at.
+/// Maximum number of directories visited in one cgroup's subtree.
 const TREE_MAX: usize = 4096;
 
+/// Handle to one cgroup, on v1 or v2.
 #[derive(Debug)]
 pub struct Group {
     version: Version,
@@ -48,7 +50,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// A handle; the group need not exist.
+    /// Creates a handle. The cgroup need not exist.
     pub(super) fn load(hierarchy: &Hierarchy, path: &Path) -> Group {
         let (kind, controllers): (Box<dyn CrateHierarchy>, Vec<&str>) = match hierarchy.version {
             Version::V1 => (Box::new(hierarchies::V1::new()), [&CONTROLLERS[..], &[DEVICES]].concat()),
@@ -70,13 +72,13 @@ impl Group {
         let group = Group::load(hierarchy, path);
         let failed = |dir: &Path, source: io::Error| SetLimitError::Create { path: dir.to_owned(), source };
         let made = group.cgroup.create().map_err(|e| failed(group.dir(), io::Error::other(e)));
-        // The crate ignores errors on the way: look for ourselves.
+        // The crate ignores some errors, so verify that the directories exist.
         let made = made.and_then(|()| match group.dirs.values().find(|d| !d.is_dir()) {
             Some(dir) => Err(failed(dir, io::ErrorKind::NotFound.into())),
             None => Ok(()),
         });
         if made.is_err() {
-            let _ = group.delete(); // on v1, some of its directories may be there
+            let _ = group.delete(); // on v1, some of its directories may exist
         }
         made.map(|()| group)
     }
@@ -85,7 +87,7 @@ impl Group {
         self.dirs.values().any(|d| d.is_dir())
     }
 
-    /// Its path below the mount points.
+    /// Returns the path relative to the mount points.
     pub fn path(&self) -> &str {
         self.cgroup.path()
     }
@@ -113,7 +115,7 @@ impl Group {
 
     // ---- for the runner ----
 
-    /// The `cgroup.procs` files a process writes itself into, one on v2.
+    /// Returns the `cgroup.procs` files that a process writes to in order to join. There is only one on v2.
     pub fn procs_files(&self) -> Vec<PathBuf> {
         let mut dirs: Vec<&PathBuf> = self.dirs.values().collect();
         dirs.sort();
@@ -128,7 +130,7 @@ impl Group {
     pub fn freezer_file(&self) -> Option<PathBuf> {
         if self.version == Version::V1 { self.existing("freezer", "freezer.state", "") } else { None }
     }
-    /// Holds an `oom_kill N` line.
+    /// Returns the file that has an `oom_kill N` line.
     pub fn oom_file(&self) -> Option<PathBuf> {
         self.existing("memory", "memory.oom_control", "memory.events")
     }
@@ -136,7 +138,7 @@ impl Group {
         self.existing("memory", "memory.max_usage_in_bytes", "memory.peak")
     }
 
-    /// Where its use of resources can be read, again and again.
+    /// Returns the files for sampling resource usage.
     pub fn files(&self) -> GroupFiles {
         let v1_only = |controller, v1| if self.version == Version::V1 { self.existing(controller, v1, "") } else { None };
         let v2_only = |controller, v2| if self.version == Version::V2 { self.existing(controller, "", v2) } else { None };
@@ -158,7 +160,7 @@ impl Group {
 
     // ---- devices ----
 
-    /// Keeps the processes of the group, which is empty yet, from opening these device files. Others are as they were.
+    /// Denies access to these devices. The cgroup must still be empty. Other devices are unaffected.
     pub fn deny(&self, nodes: &[DeviceNode]) -> Result<(), SetLimitError> {
         if nodes.is_empty() {
             return Ok(());
@@ -172,7 +174,8 @@ impl Group {
 
     // ---- limits ----
 
-    /// Sets limits, also on a group that runs. Each is read back. On an error those of before are in force.
+    /// Sets limits, even while processes run, and verifies each by reading it back. On error, the previous limits are
+    /// restored.
     pub fn resize(&self, limits: &Limits) -> Result<(), SetLimitError> {
         let before = self.read_back();
         self.set(limits).inspect_err(|_| {
@@ -202,13 +205,14 @@ impl Group {
         let missing = SetLimitError::ControllerMissing { controller: "memory" };
         let path = self.need("memory", "memory.limit_in_bytes", "memory.max")?;
         let controller: &MemController = self.cgroup.controller_of().ok_or(missing)?;
-        // The kernel counts pages: what is read back is the limit rounded down to one.
+        // The kernel rounds the limit down to whole pages.
         let wanted = limit & !4095;
         let text = wanted.to_string();
-        // What the kernel takes is signed, and -1 means no limit: too much must not become that.
+        // The kernel takes a signed value where -1 means no limit, so reject values that would wrap.
         let bytes = i64::try_from(wanted).map_err(|_| not_written(&path, &text, io::ErrorKind::InvalidInput.into()))?;
         if self.version == Version::V1 {
-            // The limit of memory and swap together can never be below that of memory: order them by direction.
+            // The memory+swap limit can never be below the memory limit, so the write order depends on the direction of
+            // the change.
             let swap = self.existing("memory", "memory.memsw.limit_in_bytes", "");
             let lowering = number(&path).is_some_and(|now| wanted < now);
             if lowering || swap.is_none() {
@@ -225,12 +229,12 @@ impl Group {
             if let Some(swap) = self.existing("memory", "", "memory.swap.max") {
                 confirm(&swap, "0", controller.set_memswap_limit(0))?;
             }
-            // Half a workload is no workload: the kernel kills all of it together.
+            // A partly killed workload is useless, so have the OOM killer take the whole cgroup.
             write(&self.need("memory", "", "memory.oom.group")?, "1")?;
         }
         let Some(wanted) = request.map(|request| request.min(limit) & !4095) else { return Ok(()) };
         let written = controller.set_soft_limit(wanted as i64); // at most `bytes`
-        // The soft limit of v1 is a hint, and newer kernels take it and keep none. Nothing is less limited without it.
+        // The v1 soft limit is only a hint, and newer kernels accept but ignore it. No hard limit depends on it.
         if self.version == Version::V1 && self.memory_request().is_none() {
             return Ok(());
         }
@@ -241,8 +245,8 @@ impl Group {
         number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?).filter(|bytes| *bytes < V1_UNLIMITED)
     }
 
-    /// v2: where v1 refuses a limit below what is in use, v2 kills to reach it. A resize must not: what can be given
-    /// back is taken first, and if that is not enough the limit is refused.
+    /// Reclaims memory down to `wanted` on v2, and fails if usage stays above it. v1 rejects a limit below current
+    /// usage, but v2 would OOM-kill to reach it, which a resize must not cause.
     fn reclaim_to(&self, max: &Path, wanted: u64) -> Result<(), SetLimitError> {
         let current = self.dir().join("memory.current");
         let used = || number(&current).filter(|&used| used > wanted);
@@ -274,12 +278,13 @@ impl Group {
         } else {
             let path = self.need("cpu", "", "cpu.max")?;
             confirm(&path, &format!("{quota} {PERIOD_USEC}"), written)?;
-            // One core weighs the default of 100.
+            // One core corresponds to the default weight of 100.
             write(&self.need("cpu", "", "cpu.weight")?, &(u64::from(millicores) / 10).clamp(1, 10_000).to_string())
         }
     }
 
-    /// The limits as the kernel holds them; unset where it holds none. v1 gives no memory limit as one beyond any memory.
+    /// Reads the current limits from the kernel, with `None` for no limit. v1 reports an unlimited memory limit as a
+    /// huge value.
     pub fn read_back(&self) -> Limits {
         let read = |path: Option<PathBuf>| path.and_then(|p| number(&p));
         let cpu = match self.version {
@@ -297,7 +302,7 @@ impl Group {
         }
     }
 
-    // ---- use ----
+    // ---- usage ----
 
     pub fn usage(&self) -> io::Result<Usage> {
         if !self.exists() {
@@ -322,7 +327,7 @@ impl Group {
         })
     }
 
-    /// Processes of the group and of groups a workload with the right to do so has made below it.
+    /// Returns the processes of the cgroup and of any child cgroups that a privileged workload created.
     pub fn pids(&self) -> Vec<u32> {
         let mut pids = Vec::new();
         for dir in self.tree() {
@@ -348,17 +353,17 @@ impl Group {
         dirs
     }
 
-    /// Kills every process of the group and waits until it is empty; false if some would not die.
+    /// Kills every process and waits until the cgroup is empty. Returns false if some survive.
     pub fn kill_all(&self) -> bool {
         for _ in 0..TRIES {
             let pids = self.pids();
             if pids.is_empty() {
                 return true;
             }
-            // v2's own way cannot be outrun by forks, but misses a process whose first thread has left: those are
-            // killed by number.
+            // `cgroup.kill` on v2 is safe against forks, but misses a process whose main thread has exited, so also
+            // kill by pid.
             let killed = self.kill_file().is_some_and(|kill| fs::write(kill, "1").is_ok());
-            // Frozen, they cannot fork away from under us; the signal takes effect when they thaw.
+            // Frozen processes cannot fork during the loop. The signal takes effect when they thaw.
             if !killed {
                 self.freeze(true);
                 self.wait_frozen();
@@ -376,7 +381,7 @@ impl Group {
         self.pids().is_empty()
     }
 
-    /// Stops or lets go all processes of the group. Best effort: they may take a moment.
+    /// Freezes or thaws all processes. Best effort: it may take a moment to complete.
     pub fn freeze(&self, frozen: bool) {
         let (path, value) = match self.version {
             Version::V1 => (self.freezer_file(), if frozen { "FROZEN" } else { "THAWED" }),
@@ -387,7 +392,7 @@ impl Group {
         }
     }
 
-    /// How to stop and start it from outside; unset: it cannot be.
+    /// Returns the file writes that let another process freeze and thaw this cgroup, or `None` if it cannot be frozen.
     pub fn freeze_switch(&self) -> Option<FreezeSwitch> {
         let (file, frozen, thawed, state, reached) = match self.version {
             Version::V1 => {
@@ -399,12 +404,13 @@ impl Group {
         file.exists().then(|| FreezeSwitch { file, frozen: frozen.into(), thawed: thawed.into(), state, reached: reached.into() })
     }
 
-    /// Whether all its processes stand still.
+    /// Whether all processes are frozen.
     pub fn is_frozen(&self) -> bool {
         self.freeze_switch().is_some_and(|switch| fs::read_to_string(&switch.state).is_ok_and(|state| state.contains(&switch.reached)))
     }
 
-    /// What lifts its limits of CPU and disk, and sets them again: for the moment that others stand still for its processes.
+    /// Returns switches that lift and restore the CPU and I/O limits, for use while other cgroups are frozen and
+    /// waiting for this one.
     pub fn lifts(&self, disk: Option<&Disk>) -> Vec<FreezeSwitch> {
         let switch = |file: PathBuf, lifted: String, set: String| {
             let is_limited = !set.starts_with(&lifted);
@@ -420,7 +426,7 @@ impl Group {
         cpu.into_iter().chain(io.into_iter().flatten()).filter_map(|(file, lifted, set)| switch(file, lifted, set)).collect()
     }
 
-    /// Waits a little until v1 has stopped them all: one that is not yet stopped may fork.
+    /// Waits briefly for the v1 freezer to stop all processes, since one that still runs may fork.
     fn wait_frozen(&self) {
         let Some(state) = self.freezer_file() else { return };
         for _ in 0..FREEZE_TRIES {
@@ -431,7 +437,7 @@ impl Group {
         }
     }
 
-    /// Removes the group. Its processes must have been killed; the kernel may take a moment to let go of them.
+    /// Removes the cgroup. Its processes must have been killed. Retries while the kernel releases them.
     pub fn delete(&self) -> io::Result<()> {
         for dir in self.tree().iter().rev() {
             let mut tries = 0;
@@ -451,7 +457,7 @@ impl Group {
     }
 }
 
-/// Compares a limit with what the kernel now says. `written` is what the crate reports, for the cause.
+/// Verifies a limit by reading it back. `written` is the crate's result, used as the cause of an error.
 fn confirm(path: &Path, wanted: &str, written: cgroups_rs::fs::error::Result<()>) -> Result<(), SetLimitError> {
     if let Err(error) = written {
         return Err(not_written(path, wanted, io::Error::other(error)));
@@ -479,7 +485,7 @@ fn number(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// The number behind a name in a `name number` file.
+/// Returns the number for `name` in a file of `name number` lines.
 fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }

@@ -1,8 +1,8 @@
-//! Control groups: one directory of ours, a group per run, hard limits that are read back from the kernel.
+//! Control groups: one parent cgroup per agent, one cgroup per run, and hard limits that are read back from the kernel.
 //!
-//! v2 and v1 alike; a **hybrid** host (v1 controllers with an empty v2 beside them) is driven as v1. `cgroups-rs`
-//! makes groups and writes limits; because it ignores some write errors, every limit is read back, and what it
-//! lacks (`memory.oom.group`, `memory.events`, the kill file) is done here.
+//! Both v1 and v2 are supported. A **hybrid** host (v1 controllers beside an empty v2 mount) is treated as v1.
+//! `cgroups-rs` creates cgroups and writes limits. It ignores some write errors, so every limit is read back, and the
+//! features it lacks (`memory.oom.group`, `memory.events`, the kill file) are implemented here.
 
 mod bpf;
 mod detect;
@@ -23,41 +23,41 @@ pub use root::{CgroupRoot, OpenError, group_of};
 
 use std::path::PathBuf;
 
-/// The controller of disks, by its name on v2. A host without it runs what asks for no limit of it.
+/// The v2 name of the I/O controller. A host without it can still run workloads that request no I/O limit.
 const IO: &str = "io";
 
-/// What v1 calls it.
+/// The v1 name of the I/O controller.
 const IO_V1: &str = "blkio";
 
-/// What a run may use. `None`: no limit of ours.
+/// Resource limits of a run. `None` means that the agent sets no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Hard quota in thousandths of a core; also the weight against its neighbours.
+    /// Hard quota in thousandths of a core. Also sets the CPU weight.
     pub cpu_millicores: Option<u32>,
-    /// Bytes above which the kernel kills.
+    /// Memory in bytes above which the kernel OOM-kills.
     pub memory_limit: Option<u64>,
-    /// Bytes the kernel takes last when the host is short. Newer kernels keep this on cgroup v2 only.
+    /// Memory in bytes that the kernel reclaims last under host pressure. Newer kernels support this only on cgroup v2.
     pub memory_request: Option<u64>,
-    /// Most processes and threads.
+    /// Maximum number of processes and threads.
     pub pids: Option<u32>,
 }
 
-/// What a group has used.
+/// Resource usage of a cgroup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     pub cpu_usec: u64,
-    /// Time the group wanted to run and was held back by its quota.
+    /// Time for which the cgroup was throttled by its CPU quota.
     pub throttled_usec: u64,
-    /// Periods in which it was held back.
+    /// Number of periods in which the cgroup was throttled.
     pub throttled: u64,
     pub memory_current: u64,
     pub memory_peak: u64,
-    /// Processes the kernel killed for want of memory.
+    /// Number of OOM kills.
     pub oom_kills: u64,
     pub pids: u64,
 }
 
-/// Why a limit is not in force.
+/// Failure to apply a limit.
 #[derive(Debug, thiserror::Error)]
 pub enum SetLimitError {
     #[error("this host has no `{controller}` controller")]
@@ -83,7 +83,7 @@ pub enum SetLimitError {
 }
 
 impl SetLimitError {
-    /// The limit, in the words of the spec.
+    /// Names the limit in the terms of the spec.
     pub fn what(&self) -> String {
         match self {
             SetLimitError::ControllerMissing { controller } => format!("the {controller} limit"),

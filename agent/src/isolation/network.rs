@@ -1,11 +1,11 @@
-//! A network of its own for processes that may reach the internet and nothing of ours.
+//! An isolated network for processes that may reach the internet but nothing in the cluster.
 //!
-//! They live in a network namespace that has a loopback and nothing else. Every other address is routed to that loopback, and
-//! a program of a few instructions hands each connection to one socket of ours, which still knows where it was meant to go. So
-//! there are no interfaces, no packets to forward and no firewall rules beside those of others; the kernel does the TCP, and
-//! [`crate::builds::reach`] decides whom to connect with whom.
+//! The processes live in a network namespace that has only a loopback interface. All addresses are routed to it, and a
+//! small eBPF program steers every connection to one agent socket, which still sees the original destination. This
+//! needs no interfaces, packet forwarding or firewall rules. The kernel handles TCP, and
+//! [`crate::builds::egress_proxy`] decides which connections are allowed.
 //!
-//! The namespace goes with its last process and with this value.
+//! The namespace is destroyed when its last process has exited and this value is dropped.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +14,10 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use super::bpf::{self, ADD, AND, CALL, COPY, EXIT, IF_EQUAL, Instruction, LOAD_MAP, LOAD_WORD, SET, STORE_WORD, UNLESS_EQUAL, op};
 
-/// Where names are asked for inside. Of a range that no host has (RFC 2544).
+/// Address of the DNS resolver inside the namespace. From a range that no real host uses (RFC 2544).
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 53);
 const DNS: u16 = 53;
-/// An address that what is inside has.
+/// The namespace's own non-loopback address.
 const OWN: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
 /// A network namespace.
@@ -26,23 +26,23 @@ pub struct Network {
     namespace: File,
 }
 
-/// What comes out of it.
+/// Sockets that receive the outbound traffic of a namespace.
 #[derive(Debug)]
 pub struct Way {
-    /// Takes every connection; its local address is where it was meant to go.
+    /// Accepts every connection. The local address of each is its original destination.
     pub connections: TcpListener,
-    /// Questions for names.
+    /// Receives DNS queries.
     pub questions: UdpSocket,
-    /// Hands connections over for as long as it is open.
+    /// The eBPF link. Connections are steered to the listener as long as it is open.
     pub steering: OwnedFd,
 }
 
 impl Network {
-    /// Makes one; with `way_out`, also what its connections arrive at. Blocking.
+    /// Creates a namespace and, with `with_egress`, its egress sockets. Blocking.
     pub fn new(way_out: bool) -> io::Result<(Network, Option<Way>)> {
-        // A thread of its own: this one stays where it is.
+        // Use a separate thread, so that the caller stays in its own namespace.
         let made = std::thread::Builder::new().name("network".into()).spawn(move || {
-            // SAFETY: changes this thread only, which ends here.
+            // SAFETY: this affects only the current thread, which exits at the end of this closure.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(io::Error::last_os_error());
             }
@@ -54,7 +54,8 @@ impl Network {
         made.join().map_err(|_| io::Error::other("making a network broke down"))?
     }
 
-    /// The same way out of a network that a container was given, by one of its processes. There must be nothing else in it. Blocking.
+    /// Sets up egress in the network namespace of a container, given one of its processes. The namespace must be
+    /// otherwise empty. Blocking.
     pub fn way_out_of(pid: u32) -> io::Result<Way> {
         let made = std::thread::Builder::new().name("network".into()).spawn(move || {
             let network = Network { namespace: File::open(format!("/proc/{pid}/ns/net"))? };
@@ -64,9 +65,9 @@ impl Network {
         made.join().map_err(|_| io::Error::other("making a way out of a network broke down"))?
     }
 
-    /// Moves this thread into it, and with it what it starts from now on.
+    /// Moves the calling thread, and any process it starts afterwards, into the namespace.
     pub fn enter(&self) -> io::Result<()> {
-        // SAFETY: the descriptor is open, and of a network namespace.
+        // SAFETY: the descriptor is open and refers to a network namespace.
         match unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWNET) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
@@ -87,7 +88,8 @@ fn raise_loopback() -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Gives the loopback one more address. With none but 127.0.0.1 the C library takes a host for one without IPv4, and finds no names.
+/// Adds a second address to the loopback. With only 127.0.0.1, the C library assumes that the host has no IPv4 and
+/// resolves no names.
 fn add_address() -> io::Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // SAFETY: all zero is a valid request; its fields are set as SIOCSIFADDR reads them.
@@ -107,7 +109,7 @@ fn add_address() -> io::Result<()> {
 fn make_way(namespace: &File) -> io::Result<Way> {
     add_address()?;
     everything_is_here()?;
-    // Any port will do: it is never connected to by its own name.
+    // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     let questions = UdpSocket::bind((RESOLVER, DNS))?;
     let steering = steer(namespace, &connections)?;
@@ -116,7 +118,7 @@ fn make_way(namespace: &File) -> io::Result<Way> {
     Ok(Way { connections, questions, steering })
 }
 
-/// `ip route add local default dev lo`, as a message to the kernel.
+/// Performs `ip route add local default dev lo` over netlink.
 fn everything_is_here() -> io::Result<()> {
     #[repr(C)]
     struct Request {
@@ -170,7 +172,7 @@ fn everything_is_here() -> io::Result<()> {
         }
         libc::recv(socket.as_raw_fd(), answer.as_mut_ptr().cast(), answer.len(), 0)
     };
-    // After the head of the answer: 0, or the negative number of an error.
+    // The reply header is followed by 0 or a negated errno.
     let code = answer.get(16..20).and_then(|bytes| bytes.try_into().ok()).map(i32::from_ne_bytes);
     match code.filter(|_| got >= 20) {
         Some(0) => Ok(()),
@@ -210,15 +212,16 @@ const LINK_CREATE: libc::c_int = 28;
 const SOCKET_MAP: u32 = 15;
 const TYPE_SOCKET_LOOKUP: u32 = 30;
 const ATTACH_SOCKET_LOOKUP: u32 = 36;
-// Functions of the kernel.
+// eBPF helper function ids.
 const MAP_LOOKUP: i32 = 1;
 const SOCKET_RELEASE: i32 = 86;
 const SOCKET_ASSIGN: i32 = 124;
-// Places in `struct bpf_sk_lookup`.
+// Field offsets in `struct bpf_sk_lookup`.
 const PROTOCOL: i16 = 12;
 const LOCAL_ADDRESS: i16 = 40;
 
-/// From now on every connection in the namespace arrives at `listener`, but for those to its own loopback. Ends with what is given.
+/// Steers every TCP connection in the namespace to `listener`, except those to loopback addresses, until the returned
+/// link is closed.
 fn steer(namespace: &File, listener: &TcpListener) -> io::Result<OwnedFd> {
     let map = bpf::make(MAP_CREATE, &MapCreate { kind: SOCKET_MAP, key_size: 4, value_size: 8, entries: 1, flags: 0 })?;
     let (key, value) = (0u32, listener.as_raw_fd() as u64);
@@ -230,14 +233,15 @@ fn steer(namespace: &File, listener: &TcpListener) -> io::Result<OwnedFd> {
     bpf::make(LINK_CREATE, &link)
 }
 
-/// Chooses the socket in the map for TCP to anywhere but 127.0.0.0/8; everything else goes its usual way.
+/// Builds the program that selects the map's socket for TCP to any address outside 127.0.0.0/8. Other traffic is
+/// unaffected.
 fn program(map: i32) -> [Instruction; 22] {
     [
-        op(COPY, 0x16, 0, 0), // r6: what is looked for
+        op(COPY, 0x16, 0, 0), // r6: the lookup context
         op(LOAD_WORD, 0x62, PROTOCOL, 0),
         op(UNLESS_EQUAL, 2, 17, libc::IPPROTO_TCP),
         op(LOAD_WORD, 0x62, LOCAL_ADDRESS, 0),
-        op(AND, 2, 0, 0xff), // the first byte, as it is on the wire
+        op(AND, 2, 0, 0xff), // first octet, in network byte order
         op(IF_EQUAL, 2, 14, 127),
         op(STORE_WORD, 10, -4, 0), // the key, on the stack
         op(LOAD_MAP, 0x11, 0, map),

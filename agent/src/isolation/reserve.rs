@@ -1,5 +1,5 @@
-//! What the host keeps for itself: its first whole cores, on which no workload runs, and memory that all of them together
-//! leave alone.
+//! Resources reserved for the host: its first whole cores, on which no workload runs, and memory that all workloads
+//! together cannot use.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,19 +12,19 @@ use super::detect::Version;
 use super::group::write;
 use super::{CgroupRoot, SetLimitError};
 
-/// What a limit of all workloads together is called where it cannot be set.
+/// Label for the host reservation in messages about unenforced limits.
 pub const WHAT: &str = "what the host keeps for itself";
 
 impl CgroupRoot {
-    /// Sets it for all groups of this owner. Gives the `cgroup.procs` files that processes have to enter beside those of their
-    /// own groups. `memory`: all there is.
+    /// Applies the reservation to all of this agent's cgroups. `memory` is the host's total. Returns the `cgroup.procs`
+    /// files that processes must join in addition to their own cgroup.
     pub fn keep_for_host(&self, reserved: &HostReserve, memory: Bytes) -> Result<Vec<PathBuf>, SetLimitError> {
         self.keep_memory(reserved.memory, memory)?;
         let dir = self.cores_dir();
         let all = fs::read_to_string(self.all_cores()).map(|text| cores(&text)).unwrap_or_default();
         let left = without_first(&all, reserved.cpu.0 / 1000);
         if left.len() == all.len() && !dir.join("cpuset.cpus").exists() {
-            return Ok(vec![]); // nothing is kept, and nothing was
+            return Ok(vec![]); // no cores are or were reserved
         }
         let created = fs::create_dir_all(&dir).map_err(|source| SetLimitError::Create { path: dir.clone(), source });
         created?;
@@ -37,7 +37,7 @@ impl CgroupRoot {
                 Ok(vec![])
             }
             Version::V1 => {
-                // A group of v1 begins with no memory nodes, and then takes no process.
+                // A new v1 cpuset has no memory nodes and accepts no process until it gets some.
                 let above = dir.parent().unwrap_or(Path::new("/"));
                 write(&dir.join("cpuset.mems"), fs::read_to_string(above.join("cpuset.mems")).unwrap_or_default().trim())?;
                 write(&dir.join("cpuset.cpus"), &list(&left))?;
@@ -62,7 +62,7 @@ impl CgroupRoot {
     }
 }
 
-/// `0-2,5` as numbers.
+/// Parses a CPU list such as `0-2,5`.
 fn cores(text: &str) -> BTreeSet<u32> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -71,7 +71,7 @@ fn cores(text: &str) -> BTreeSet<u32> {
     text.trim().split(',').filter_map(range).flatten().collect()
 }
 
-/// At least one is left.
+/// Removes the first `reserved` cores, but always leaves at least one.
 fn without_first(all: &BTreeSet<u32>, kept: u32) -> BTreeSet<u32> {
     all.iter().skip((kept as usize).min(all.len().saturating_sub(1))).copied().collect()
 }

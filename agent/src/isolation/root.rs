@@ -1,4 +1,4 @@
-//! Our one directory in the tree of control groups. Nothing outside it is ever touched.
+//! The agent's parent cgroup. Nothing outside it is ever modified.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,14 +9,14 @@ use super::detect::{CONTROLLERS, Detected, Hierarchy, LEAF, Version, detect};
 use super::group::Group;
 use super::{IO, Limits, SetLimitError};
 
-/// Why control groups cannot be used here, in words for people.
+/// User-facing reason that cgroups cannot be used on this host.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct OpenError {
     pub why: String,
 }
 
-/// The owner directory.
+/// The parent cgroup (owner directory) of all of an agent's runs.
 #[derive(Debug, Clone)]
 pub struct CgroupRoot {
     hierarchy: Hierarchy,
@@ -46,8 +46,8 @@ impl CgroupRoot {
         Ok(root)
     }
 
-    /// v2 hands controllers down only through groups without processes of their own: under a delegated unit the
-    /// agent first moves itself into a leaf.
+    /// Creates the parent cgroup and enables its controllers. v2 enables controllers only for children of cgroups
+    /// without processes, so in a delegated unit the agent first moves itself into a leaf.
     fn prepare(&self) -> io::Result<()> {
         for dir in self.dirs() {
             fs::create_dir_all(&dir)?;
@@ -91,7 +91,7 @@ impl CgroupRoot {
     pub(super) fn version(&self) -> Version {
         self.hierarchy.version
     }
-    /// Where the cores of all groups together are said. v1 has a tree of its own for it, beside the others.
+    /// Returns the cpuset directory shared by all runs. On v1 it is in a separate hierarchy.
     pub(super) fn cores_dir(&self) -> PathBuf {
         match self.hierarchy.version {
             Version::V1 => self.mount().parent().map(|trees| trees.join("cpuset")).unwrap_or_default().join(&self.owner),
@@ -111,12 +111,12 @@ impl CgroupRoot {
         }
     }
 
-    /// Limits that cannot be enforced here, each with why.
+    /// Returns the limits that cannot be enforced on this host, each with the reason.
     pub fn missing(&self) -> &[String] {
         &self.missing
     }
 
-    /// Makes a group with these limits, all of them read back. On an error nothing is left.
+    /// Creates a cgroup with these limits and verifies them. On error, nothing is left behind.
     pub fn create(&self, name: &str, limits: &Limits) -> Result<Group, SetLimitError> {
         let group = Group::create(&self.hierarchy, &self.owner.join(name))?;
         match group.resize(limits) {
@@ -128,16 +128,16 @@ impl CgroupRoot {
         }
     }
 
-    /// A group made before, perhaps by an earlier agent.
+    /// Opens an existing cgroup, possibly created by a previous agent.
     pub fn open_group(&self, name: &str) -> Option<Group> {
         Some(self.group(name)).filter(Group::exists)
     }
-    /// The same, though it may be gone: then nobody is in it.
+    /// Returns a handle even if the cgroup does not exist, in which case it has no processes.
     pub fn group(&self, name: &str) -> Group {
         Group::load(&self.hierarchy, &self.owner.join(name))
     }
 
-    /// Lets go what an earlier agent stopped for a moment and could not start again.
+    /// Thaws all cgroups, in case a previous agent died while some were frozen.
     pub fn thaw(&self) {
         for dir in self.dirs() {
             for entry in fs::read_dir(&dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
@@ -146,7 +146,7 @@ impl CgroupRoot {
         }
     }
 
-    /// Kills and removes every group of ours that is not in `keep`; gives the names of those that are gone.
+    /// Kills and removes every cgroup of this agent that is not in `keep`. Returns the names of those removed.
     pub fn sweep(&self, keep: &BTreeSet<String>) -> Vec<String> {
         let mut names = BTreeSet::new();
         for dir in self.dirs() {
@@ -178,11 +178,12 @@ impl CgroupRoot {
     }
 }
 
-/// The group a process is in, wherever it is: to read and to kill; of its limits, only those of disks are ours to set. Unset if there is none but the root.
+/// Returns the cgroup of a process, wherever it is, or `None` for the root cgroup. Use it to read usage and to kill; of
+/// its limits, the agent may set only the I/O limits.
 pub fn group_of(pid: u32) -> Option<Group> {
     let Detected::Usable(hierarchy) = detect() else { return None };
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    // `ID:CONTROLLERS:/PATH`; of v1, memory's stands for all.
+    // Each line is `ID:CONTROLLERS:/PATH`. On v1, the memory controller's path stands for all.
     let path = text.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);

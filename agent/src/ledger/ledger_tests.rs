@@ -1,4 +1,4 @@
-//! What comes back from a ledger, whole or damaged.
+//! Tests of reading back an intact or damaged ledger.
 #![allow(clippy::unwrap_used)]
 
 use std::os::unix::fs::PermissionsExt;

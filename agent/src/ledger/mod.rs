@@ -1,12 +1,12 @@
-//! What this node promised, on its own disk: the desired set and how far each allocation got.
+//! The ledger: the node's durable record of its desired set and the progress of each allocation.
 //!
-//! With it an agent that starts without any server goes on where it was. One redb file in the data
-//! directory; every value is sealed ([`seal`]) with a key beside it, so a copied file says nothing. One thread
-//! writes, many changes to a commit ([`writer`]). A damaged file is moved aside and told loudly: what runs is then
-//! found again through the run directories.
+//! It lets an agent resume without any server. The ledger is one redb file in the data directory. Every value is
+//! encrypted ([`seal`]) with a key stored beside it, so a copy of the file alone reveals nothing. One thread writes and
+//! batches changes into commits ([`writer`]). A damaged file is moved aside with an error log, and running allocations
+//! are then recovered from their run directories.
 //!
-//! Tables: `desired` and `record` by allocation id, `meta` with the generation and the epoch. The epoch grows at each
-//! start of an agent and is the high part of status numbers.
+//! Tables: `desired` and `record`, keyed by allocation id, and `meta` with the generation and the epoch. The epoch
+//! increases at each agent start and is the high part of status sequence numbers.
 
 pub mod seal;
 mod writer;
@@ -39,38 +39,38 @@ pub(crate) const KIND_DESIRED: u16 = 0x0101;
 pub(crate) const KIND_RECORD: u16 = 0x0102;
 pub(crate) const KIND_SERVICES: u16 = 0x0103;
 
-/// Damaged files that are kept for a look; the oldest go first.
+/// Number of damaged files kept for inspection. The oldest are deleted first.
 const DAMAGED_KEPT_MAX: usize = 3;
 
-/// How far an allocation got, as last written.
+/// Last recorded progress of an allocation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AllocRecord {
-    /// The attempt that runs or ran last.
+    /// The current or most recent attempt.
     pub attempt: u32,
-    /// Restarts in a row.
+    /// Number of consecutive restarts.
     pub row: u32,
-    /// Attempts that an agent's death cut off before anything ran: they are no restarts.
+    /// Attempts that were interrupted by an agent crash before anything ran. They do not count as restarts.
     #[serde(default)]
     pub skipped: u32,
-    /// How the copy has ended, if `attempt` is its `after_stop`: stopped, or failed.
+    /// Final phase of the allocation (stopped or failed), if `attempt` is its `after_stop` hook.
     #[serde(default)]
     pub over: Option<Phase>,
     pub status: AllocStatus,
 }
 
-/// Everything a ledger holds.
+/// The complete contents of a ledger.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Held {
     pub generation: u64,
-    /// Larger than in any start before.
+    /// Higher than at any previous agent start.
     pub epoch: u64,
     pub desired: BTreeMap<AllocId, DesiredAlloc>,
     pub records: BTreeMap<AllocId, AllocRecord>,
-    /// The ledger has been started afresh, as it was damaged or not there: what runs must be found by other means.
+    /// The ledger was missing or damaged and has been recreated, so running allocations must be found by other means.
     pub rebuilt: bool,
 }
 
-/// Why a ledger cannot be used.
+/// Failure to open, read or write the ledger.
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
     #[error("failed to {step} {}", path.display())]
@@ -96,15 +96,15 @@ pub(crate) fn store(step: &'static str) -> impl Fn(redb::Error) -> LedgerError {
     move |source| LedgerError::Store { step, source: Box::new(source) }
 }
 
-/// Opens the ledger of a data directory, or makes one, and starts its writer.
+/// Opens or creates the ledger of a data directory and starts its writer.
 ///
-/// A damaged one is moved aside. Fails only when the disk cannot be used at all.
+/// A damaged ledger is moved aside. Fails only if the disk is unusable.
 pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(Writer, Held), LedgerError> {
     let path = data_dir.join("ledger.redb");
     let existed = fs::metadata(&path).is_ok_and(|m| m.len() > 0);
     let (database, mut held) = match guarded(&path, sealer) {
-        // Every ledger of ours has an epoch; redb takes a file with a blank head for a new one. Where it is gone altogether, this
-        // looks like a new agent, of which nothing runs.
+        // Every valid ledger has an epoch, but redb treats a file with a blank header as new. A missing file looks like
+        // a new agent with nothing running.
         Ok((database, held)) if held.epoch == 0 => {
             if existed {
                 tracing::error!(path = %path.display(), "the ledger was blank: running copies are found through their run directories");
@@ -122,13 +122,14 @@ pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(Writer, Held
         }
         Err(error) => return Err(error),
     };
-    // A lost ledger must not make status numbers go back: then the wall clock is the best there is.
+    // Status sequence numbers must not go backwards after a lost ledger, and the wall clock is the best available
+    // bound.
     held.epoch = (held.epoch + 1).max(env.clock.now().0);
     set_epoch(&database, held.epoch)?;
     Ok((Writer::start(database, path, sealer.clone()), held))
 }
 
-/// redb may panic on damage it does not foresee; a file must not take the agent down.
+/// Loads the ledger and converts panics to errors. redb can panic on unexpected damage, which must not crash the agent.
 fn guarded(path: &Path, sealer: &Sealer) -> Result<(Database, Held), LedgerError> {
     catch_unwind(AssertUnwindSafe(|| load(path, sealer))).unwrap_or_else(|panic| Err(panicked(&*panic)))
 }
@@ -170,7 +171,8 @@ fn load(path: &Path, sealer: &Sealer) -> Result<(Database, Held), LedgerError> {
     Ok((database, held))
 }
 
-/// Errors that say nothing of the file's content: moving it aside would lose it for nothing.
+/// Whether an error concerns the disk rather than the file's contents. Moving the file aside would then lose it
+/// needlessly.
 fn is_of_the_disk(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, StorageFull};
     matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | StorageFull)
@@ -213,7 +215,7 @@ fn drop_old_damaged(data_dir: &Path) {
     }
 }
 
-/// An error and its causes in one line.
+/// Formats an error and its causes on one line.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,7 +1,8 @@
-//! Seals values for disk: XChaCha20-Poly1305 around the versioned envelope's payload.
+//! Encrypts values for storage: XChaCha20-Poly1305 around the payload of the versioned envelope.
 //!
-//! `envelope(kind, version, nonce | ciphertext)`. The kind and the allocation are bound in, so a row cannot be
-//! passed off as another. The key lies beside the data: it protects copies of the files, not the whole disk.
+//! The format is `envelope(kind, version, nonce | ciphertext)`. The kind and allocation id are associated data, so one
+//! row cannot be substituted for another. The key is stored beside the data: it protects copies of individual files,
+//! not of the whole disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -21,7 +22,7 @@ const VERSION: u16 = 1;
 const NONCE: usize = 24;
 const KEY: usize = 32;
 
-/// Why a sealed value cannot be read.
+/// Failure to decrypt or decode a sealed value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     #[error("malformed")]
@@ -32,7 +33,7 @@ pub enum SealError {
     Tag,
 }
 
-/// Seals and opens with one key. Cheap to clone.
+/// Encrypts and decrypts values with one key. Cheap to clone.
 #[derive(Clone)]
 pub struct Sealer {
     cipher: XChaCha20Poly1305,
@@ -40,7 +41,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// With the key in `path` (mode 0600), made if there is none.
+    /// Loads the key from `path`, or creates it with mode 0600 if it does not exist.
     pub fn from_file(path: &Path, entropy: Arc<dyn Entropy>) -> io::Result<Self> {
         let mut key = Zeroizing::new([0u8; KEY]);
         match File::open(path) {
@@ -93,7 +94,7 @@ fn bound(kind: u16, alloc: AllocId) -> [u8; 18] {
     bound
 }
 
-/// Writes a private file so that after a power cut it is there whole or not at all.
+/// Writes a private file atomically and durably, so that it is complete or absent after a power loss.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;

@@ -1,7 +1,7 @@
-//! The one thread that writes the ledger. What gathers while it commits goes into the next commit together.
+//! The single thread that writes the ledger. Changes that arrive during a commit are batched into the next one.
 //!
-//! What the disk refuses is kept and written once there is room: a ledger that lacked it would have the next agent stop copies
-//! that are wanted, and start others that are not.
+//! Failed writes are kept and retried until disk space is available. Without them, the next agent would stop desired
+//! allocations and start undesired ones.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,10 +17,10 @@ use tokio::sync::oneshot;
 
 use super::{AllocRecord, DESIRED, GENERATION, KIND_DESIRED, KIND_RECORD, LedgerError, META, RECORD, Sealer, chain, panicked, store};
 
-/// Pause before what was refused is tried again, unless there is more to write.
+/// Delay before a failed write is retried, unless new changes arrive first.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What waits to be written. Bounded by the number of allocations: a later value replaces an earlier one.
+/// Pending writes. Bounded by the number of allocations, because a later value replaces an earlier one.
 #[derive(Default)]
 struct Queue {
     generation: Option<u64>,
@@ -48,18 +48,18 @@ impl Shared {
     }
 }
 
-/// Hands changes to the writing thread; joins it when dropped, after everything is written.
+/// Handle that queues changes for the writer thread. Dropping it flushes the queue and joins the thread.
 pub struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
-    /// `path`: the file of the database.
+    /// Starts the writer thread. `path` is the database file.
     pub(super) fn start(database: Database, path: PathBuf, sealer: Sealer) -> Self {
         let mut open = Some(database);
         Self::with(move |batch| {
-            // After an error of the disk redb refuses everything until the file is opened anew.
+            // After an I/O error, redb rejects all operations until the file is reopened.
             let database = match open.take() {
                 Some(database) => database,
                 None => Database::open(&path).map_err(|e| store("open")(e.into()))?,
@@ -78,7 +78,7 @@ impl Writer {
         Writer { shared, thread }
     }
 
-    /// Writes a change of the desired set; true once it is durable, false if the disk refused it.
+    /// Writes a change to the desired set. Returns true once it is durable, or false if the write failed.
     pub async fn accept(&self, generation: u64, put: Vec<DesiredAlloc>, remove: Vec<AllocId>) -> bool {
         let (done, written) = oneshot::channel();
         {
@@ -92,13 +92,15 @@ impl Writer {
         self.thread.is_some() && written.await.unwrap_or(false)
     }
 
-    /// Notes how far an allocation got (unset: forget it). Written soon, not waited for: the run directories hold what matters.
+    /// Queues an allocation's progress, or its deletion for `None`. Does not wait, because the run directories hold the
+    /// essential state.
     pub fn record(&self, alloc: AllocId, record: Option<AllocRecord>) {
         self.shared.lock().records.insert(alloc, record);
         self.shared.wake.notify_one();
     }
 
-    /// The same where they do not; true once it is durable, false if the disk refused it.
+    /// Writes progress that the run directories do not capture. Returns true once it is durable, or false if the write
+    /// failed.
     pub async fn record_now(&self, alloc: AllocId, record: AllocRecord) -> bool {
         let (done, written) = oneshot::channel();
         {
@@ -116,7 +118,7 @@ impl Drop for Writer {
         self.shared.lock().stop = true;
         self.shared.wake.notify_one();
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // it has logged what went wrong
+            let _ = thread.join(); // the thread has logged any error
         }
     }
 }
@@ -141,7 +143,7 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
             let stop = queue.stop;
             std::mem::replace(&mut *queue, Queue { stop, ..Queue::default() })
         };
-        // Without this thread the agent would wait for it for ever.
+        // Survive a panic: without this thread, callers would wait forever.
         let written = catch_unwind(AssertUnwindSafe(|| write(&batch))).unwrap_or_else(|panic| Err(panicked(&*panic)));
         match &written {
             Err(error) if !refused => {
@@ -153,16 +155,16 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
         refused = written.is_err();
         let Queue { generation, desired, records, waiting, stop } = batch;
         for done in waiting {
-            let _ = done.send(!refused); // nobody waits any more
+            let _ = done.send(!refused); // the caller may be gone
         }
         if refused && stop {
-            return; // that was the last try
+            return; // that was the final attempt
         }
         if refused {
             let mut queue = shared.lock();
             queue.generation = queue.generation.or(generation);
             for (id, change) in desired {
-                queue.desired.entry(id).or_insert(change); // a later one has come
+                queue.desired.entry(id).or_insert(change); // a newer change takes precedence
             }
             for (id, record) in records {
                 queue.records.entry(id).or_insert(record);

@@ -1,4 +1,4 @@
-//! The server's requests, each on a stream it opens.
+//! Dispatches requests from the server. Each arrives on its own stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::attach::{PIECES_WAITING, Pieces};
 use crate::metrics::history::{Query, Subject};
 use crate::workloads::Workloads;
 
-/// Longest request: a command to run in a copy.
+/// Maximum request size. The largest request is an exec command.
 const REQUEST_MAX: usize = 64 << 10;
-/// What a frame has beside the bytes of a piece.
+/// Allowance for frame overhead beyond a chunk's payload.
 const PIECE_HEAD: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves one stream the server opened.
+/// Serves one stream opened by the server.
 pub(super) async fn serve(workloads: Arc<dyn Workloads>, send: quinn::SendStream, receive: quinn::RecvStream) {
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
@@ -69,7 +69,7 @@ pub(super) async fn serve(workloads: Arc<dyn Workloads>, send: quinn::SendStream
         Ok(Err(error)) => Err(error),
     };
     if let Err(error) = result {
-        tracing::debug!(error = %Chain(&error), "an answer ended early"); // the asker left, or the connection did
+        tracing::debug!(error = %Chain(&error), "an answer ended early"); // the requester left or the connection closed
     }
 }
 
@@ -78,17 +78,17 @@ pub(super) async fn refuse(writer: &mut FrameWriter, code: &str, message: String
     writer.finish()
 }
 
-/// Goes into a copy: what comes is handed in, what comes out is sent, and last how it ended.
+/// Serves an attach session: relays input and output, and finally sends the exit status.
 async fn attach(workloads: &Arc<dyn Workloads>, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
     let Attach { alloc, ask } = request;
     let (give, from_client) = mpsc::channel(PIECES_WAITING);
     let (to_client, mut take) = mpsc::channel(PIECES_WAITING);
     reader.set_limit(PIECE_MAX + PIECE_HEAD);
-    // Dropping `give` says inside that the client has left.
+    // Dropping `input_tx` signals to the session that the client has disconnected.
     let read = async move {
         while let Ok(Some(Message::Piece(piece))) = reader.next().await {
             if give.send(piece).await.is_err() {
-                break; // all is done; only the end is still to be said
+                break; // the session is over; only its result remains to be sent
             }
         }
     };
@@ -134,7 +134,7 @@ async fn backup(workloads: &Arc<dyn Workloads>, order: Order, writer: &mut Frame
     sent
 }
 
-/// Whoever leaves is not waited for: a build that nobody asks about is to be noticed.
+/// Streams build updates. Returns as soon as the requester disconnects, so that an abandoned build can be detected.
 async fn build(workloads: &Arc<dyn Workloads>, ask: build::Ask, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (say, mut said) = mpsc::channel(1);
     let telling = workloads.build(ask, say);

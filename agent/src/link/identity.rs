@@ -1,6 +1,6 @@
-//! What proves this node to the cluster, on disk: `identity/agent` in the data directory, one file, 0600.
+//! The node's credentials, stored in `identity/agent` in the data directory with mode 0600.
 //!
-//! One file, so that key, certificate, CA and addresses always belong together, whenever the host dies.
+//! A single file keeps the key, certificate, CA and addresses consistent across crashes.
 
 use std::fs;
 use std::io;
@@ -19,16 +19,16 @@ use zeroize::Zeroizing;
 
 const DIR: &str = "identity";
 const FILE: &str = "agent";
-/// The key of a join that is not finished: a second try with it is the same node.
+/// File for the key of an unfinished join. A retry with the same key is recognized as the same node.
 const PENDING: &str = "pending-key";
 const KIND: u16 = 401;
 const PENDING_KIND: u16 = 402;
 const VERSION: u16 = 1;
 const FILE_MAX: usize = 64 << 10;
-/// CAs remembered after they were replaced.
+/// Number of CA fingerprints remembered after rotations.
 const PINS_MAX: usize = 16;
 
-/// Why this node's identity cannot be used.
+/// Failure to load, store or validate the node's identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("failed to read or write {}", path.display())]
@@ -51,6 +51,7 @@ pub enum IdentityError {
     NoServers,
 }
 
+/// On-disk form of [`AgentIdentity`].
 #[derive(Serialize, Deserialize)]
 struct Stored {
     cluster: ClusterId,
@@ -60,15 +61,15 @@ struct Stored {
     #[serde(default)]
     learned: Vec<String>,
     certificate: Vec<u8>,
-    /// The CA that signed it.
+    /// The CA that signed the certificate.
     ca: Vec<u8>,
-    /// All CAs trusted. Absent, as are the pins, in files of releases before 0.2: then it is `ca` alone.
+    /// All trusted CAs. Absent, like `pins`, in files of releases before 0.2; then only `ca` is trusted.
     #[serde(default)]
     roots: Vec<Vec<u8>>,
-    /// SHA-256 of CAs that were trusted at some time: join tokens name them.
+    /// SHA-256 of current and former CAs, which join tokens refer to.
     #[serde(default)]
     pins: Vec<[u8; 32]>,
-    /// How far the cluster's CA rotations were when it was told what to trust.
+    /// CA rotation counter at the time `roots` was received.
     #[serde(default)]
     progress: u64,
     /// PKCS#8, DER.
@@ -81,21 +82,21 @@ impl Drop for Stored {
     }
 }
 
-/// Who this node is.
+/// The node's identity, credentials and known servers.
 #[derive(Debug, Clone)]
 pub struct AgentIdentity {
     dir: PathBuf,
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// `host:port` of the servers as the join token has them; at least one.
+    /// `host:port` of the servers in the join token. Never empty.
     pub servers: Vec<String>,
-    /// `host:port` of all servers as the control plane last told them. Those of the token stay beside them: they are
-    /// known to have worked from here.
+    /// `host:port` of all servers, as last sent by the control plane. The token's addresses are kept as well, because
+    /// they are known to have worked from this host.
     pub learned: Vec<String>,
     pub(super) certificate: Vec<u8>,
     /// The CA that signed the certificate, DER.
     pub(super) ca: Vec<u8>,
-    /// The CAs servers are known by, DER; 1 to [`ROOTS_MAX`].
+    /// Trusted CAs for verifying servers, DER; 1 to [`ROOTS_MAX`].
     pub(super) roots: Vec<Vec<u8>>,
     pins: Vec<[u8; 32]>,
     progress: u64,
@@ -105,7 +106,7 @@ pub struct AgentIdentity {
 }
 
 impl AgentIdentity {
-    /// The identity in a data directory; `None` before the first join.
+    /// Loads the identity from a data directory. Returns `None` before the first join.
     pub fn open(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let dir = data_dir.join(DIR);
         let path = dir.join(FILE);
@@ -118,7 +119,7 @@ impl AgentIdentity {
         Ok(Some(AgentIdentity { learned: stored.learned.clone(), roots, pins: stored.pins.clone(), progress: stored.progress, ..identity }))
     }
 
-    /// Puts together and stores what a join with this token gave.
+    /// Creates and stores the identity from a join response.
     pub(super) fn create(data_dir: &Path, token: &JoinToken, answer: JoinAnswer, key: Key) -> Result<Self, IdentityError> {
         let JoinAnswer { cluster, node, certificate, ca } = answer;
         let dir = data_dir.join(DIR);
@@ -150,19 +151,20 @@ impl AgentIdentity {
         Ok(AgentIdentity { dir, cluster, node, servers, learned, certificate, ca, roots, pins, progress: 0, key, not_before, not_after })
     }
 
-    /// Takes a fresh certificate for the same node and key, and the CA that signed it, durably.
+    /// Durably stores a renewed certificate for the same node and key, with the CA that signed it.
     pub(super) fn renew(&mut self, certificate: Vec<u8>, ca: Vec<u8>) -> Result<(), IdentityError> {
         let peer = check(&certificate, self.cluster, self.node, &self.key)?;
         if !tls::issued_by(&certificate, &ca) {
             return Err(IdentityError::NotOurs("it is not signed by the CA that came with it".into()));
         }
         if ca != self.ca && !self.superseded() && self.roots.contains(&ca) {
-            // We have told that we hold one of the CA that signs now, and the old one may go any moment.
+            // The node has already reported holding a certificate of the current CA, so the old CA may be retired at
+            // any time.
             return Err(IdentityError::NotOurs("a server that lags signed it with the CA before".into()));
         }
         let mut roots = self.roots.clone();
         if !roots.contains(&ca) && roots.len() < ROOTS_MAX {
-            roots.push(ca.clone()); // a member of the cluster vouches for it
+            roots.push(ca.clone()); // trusted because it came from an authenticated server
         }
         let (not_before, not_after) = (peer.not_before, peer.not_after);
         let fresh = AgentIdentity { certificate, ca, roots, not_before, not_after, ..self.clone() };
@@ -171,7 +173,7 @@ impl AgentIdentity {
         Ok(())
     }
 
-    /// Trusts exactly these CAs from now on, durably; the first one signs. Gives whether that is news.
+    /// Durably replaces the trusted CAs. The first is the signing CA. Returns whether anything changed.
     pub(super) fn trust(&mut self, progress: u64, roots: Vec<Vec<u8>>) -> Result<bool, IdentityError> {
         if progress < self.progress || (progress == self.progress && roots == self.roots) {
             return Ok(false);
@@ -179,7 +181,7 @@ impl AgentIdentity {
         if roots.len() > ROOTS_MAX || roots.iter().any(|root| root.len() > DER_MAX) {
             return Err(IdentityError::NotOurs(format!("{} CAs, or one that is too long", roots.len())));
         }
-        Roots::new(&roots)?; // what cannot be used must not take the place of what can
+        Roots::new(&roots)?; // validate first: unusable CAs must not replace usable ones
         let mut pins = self.pins.clone();
         for root in self.roots.iter().chain(&roots).map(|root| tls::sha256(root)) {
             if !pins.contains(&root) {
@@ -193,22 +195,22 @@ impl AgentIdentity {
         Ok(true)
     }
 
-    /// What the control plane is told of it.
+    /// Returns the acknowledgement for the control plane: the trusted CAs and the certificate's signer.
     pub(super) fn trusting(&self) -> Trusting {
         Trusting { roots: self.roots.iter().map(|root| tls::sha256(root)).collect(), signer: tls::sha256(&self.ca) }
     }
 
-    /// True when another CA signs than the one that signed the certificate.
+    /// Whether the cluster's signing CA differs from the one that signed the certificate.
     pub(super) fn superseded(&self) -> bool {
         self.roots.first().is_some_and(|signs| *signs != self.ca)
     }
 
-    /// Whether a join token that names this CA is for our cluster.
+    /// Whether a join token that pins this CA belongs to this node's cluster.
     pub(super) fn knows(&self, ca_sha256: &[u8; 32]) -> bool {
         self.pins.contains(ca_sha256) || self.roots.iter().any(|root| tls::sha256(root) == *ca_sha256)
     }
 
-    /// Takes the addresses of the servers, durably. Gives whether they are news.
+    /// Durably stores the servers' addresses. Returns whether they changed.
     pub(super) fn learn(&mut self, addresses: Vec<String>) -> Result<bool, IdentityError> {
         let mut learned: Vec<String> = Vec::new();
         for address in addresses.into_iter().filter(|a| is_host_port(a)).take(SERVERS_MAX) {
@@ -225,11 +227,10 @@ impl AgentIdentity {
         Ok(true)
     }
 
-    /// All known addresses in the order this node tries them.
+    /// Returns all known server addresses in the order this node tries them.
     ///
-    /// By a hash of node and address: every node has an order of its own, so that a thousand nodes spread over all
-    /// servers, and those of a server that died over all others. Those of the token that are not among the servers now
-    /// come last.
+    /// The order is by a hash of node id and address, so a thousand nodes spread evenly over the servers, and the nodes
+    /// of a dead server spread over the others. Token addresses that are not current servers come last.
     pub fn order(&self) -> Vec<String> {
         let by_hash = |addresses: Vec<&String>| {
             let mut ranked: Vec<_> = addresses.into_iter().map(|a| (rank(self.node, a), a.clone())).collect();
@@ -272,17 +273,17 @@ impl AgentIdentity {
         write(dir, FILE, &bytes)
     }
 
-    /// When to ask for a fresh certificate: at half its life.
+    /// Returns the time to renew the certificate: half of its lifetime.
     pub fn renew_at(&self) -> Timestamp {
         Timestamp(self.not_before.0 + self.not_after.since(self.not_before).0 / 2)
     }
 
-    /// True once only renewing is possible with the certificate.
+    /// Whether the certificate has expired, after which it is only accepted for renewal.
     pub fn expired(&self, clock: &dyn Clock) -> bool {
         clock.now() > self.not_after
     }
 
-    /// SHA-256 of the CA that signed our certificate.
+    /// SHA-256 of the CA that signed the node's certificate.
     pub fn ca_fingerprint(&self) -> [u8; 32] {
         tls::sha256(&self.ca)
     }
@@ -292,14 +293,14 @@ fn rank(node: NodeId, address: &str) -> [u8; 32] {
     tls::sha256(&[node.0.as_bytes(), address.as_bytes()].concat())
 }
 
-/// The key a join is tried with: the one of the try before, if that was not finished.
+/// Returns the key for a join attempt, reusing that of an unfinished earlier attempt.
 pub(super) fn pending_key(data_dir: &Path) -> Result<Key, IdentityError> {
     let dir = data_dir.join(DIR);
     if let Some(bytes) = read(&dir.join(PENDING))? {
         let key = codec::from_envelope::<Vec<u8>>(PENDING_KIND, VERSION, &bytes).map(Zeroizing::new);
         match key.ok().and_then(|key| Key::from_pkcs8(&key).ok()) {
             Some(key) => return Ok(key),
-            // Nothing depends on it but a try that failed.
+            // Only a failed attempt depended on this key.
             None => tracing::warn!("the key of an unfinished join is damaged; making another"),
         }
     }
@@ -327,7 +328,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
     files::create_private_dir(dir).and_then(|()| files::write_private(&path, bytes)).map_err(|source| IdentityError::Io { path, source })
 }
 
-/// A certificate must be for this node, this key and this cluster.
+/// Checks that a certificate is for this cluster, node and key.
 fn check(certificate: &[u8], cluster: ClusterId, node: NodeId, key: &Key) -> Result<PeerIdentity, IdentityError> {
     if certificate.len() > DER_MAX {
         return Err(IdentityError::NotOurs(format!("{} bytes are too long", certificate.len())));

@@ -16,14 +16,14 @@ use quinn::{Connection, Endpoint};
 use super::CONNECT_MAX;
 use super::identity::{self, AgentIdentity, IdentityError};
 
-/// Longest wait for the answer: the server commits the node before it answers.
+/// Timeout for the join response. The server commits the node before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_MAX: usize = 64 << 10;
-/// How long a new node goes on asking when no server answers, or none leads at the moment: as long as a new server does.
+/// How long a new node retries while no server answers or there is no leader. The same as for a new server.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Why the node did not join.
+/// Failure to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
@@ -50,8 +50,8 @@ pub enum JoinError {
     TokenNeeded,
 }
 
-/// The identity of an earlier join, or a new one with the token: for that the cluster is asked until it answers, half a minute at
-/// most. A token is not needed, and not used, by a node that has joined; one for another cluster is an error.
+/// Returns the stored identity, or joins with the token, retrying for up to 30 seconds. A node that has joined needs no
+/// token and does not use one, but a token for another cluster is an error.
 pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
     match (AgentIdentity::open(data_dir)?, token) {
         (Some(identity), Some(text)) if !identity.knows(&JoinToken::decode(text)?.ca_sha256) => {
@@ -71,8 +71,8 @@ pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env:
     }
 }
 
-/// Joins the cluster of `token` under the host name `name` and stores who we are in `data_dir`.
-/// Tries each server once; whether to try again is the caller's choice, and costs no second use.
+/// Joins the cluster of `token` with the host name `name`, and stores the identity in `data_dir`. Tries each server
+/// once. The caller may retry, which does not count as another use of the token.
 pub async fn join(token: &str, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
     let token = JoinToken::decode(token)?;
     token.check(env.clock.now())?;
@@ -137,7 +137,7 @@ async fn try_servers(
         }
     }
     match wrong {
-        // Silence elsewhere explains less than an impostor, or a reused address.
+        // A wrong cluster (an impostor or a reused address) is more informative than other servers being unreachable.
         Some(server) => Err(JoinError::WrongCluster { server }),
         None => Err(JoinError::Unreachable { tried }),
     }
@@ -151,9 +151,10 @@ async fn ask(connection: &Connection, request: &JoinRequest) -> Result<Message, 
     FrameReader::new(receive, ANSWER_MAX).next().await?.ok_or(FrameError::CutOff)
 }
 
-/// Checks and stores the answer. The pinned handshake vouches for the server; a mistake must still not be stored.
+/// Validates and stores the join response. The pinned handshake authenticates the server, but a bad response must still
+/// not be stored.
 fn take(data_dir: &Path, token: &JoinToken, server: &str, answer: JoinAnswer, key: Key) -> Result<AgentIdentity, JoinError> {
-    // Another CA than the pinned one, too: it may be the next one, which the pinned one vouches for.
+    // The CA may differ from the pinned one: during a rotation it is the next CA, for which the pinned one vouches.
     if !tls::issued_by(&answer.certificate, &answer.ca) {
         return Err(JoinError::Answer { server: server.to_owned(), what: "a certificate that its CA did not sign".into() });
     }

@@ -1,7 +1,7 @@
-//! Answers the server's requests for output.
+//! Streams logs in response to server requests.
 //!
-//! The first frame is always either a refusal or a chunk (an empty one if there is no line for a
-//! while), so the asker never waits for output to learn that it will come.
+//! The first frame is either a refusal or a chunk, which is empty if no line arrives soon. The requester thus learns
+//! promptly that the request was accepted.
 
 use std::time::Duration;
 
@@ -14,15 +14,16 @@ use tokio::sync::mpsc;
 use super::calls::refuse;
 use crate::workloads::{Boxed, LogError};
 
-/// Most text in one chunk, and in one line of it.
+/// Maximum bytes of text per chunk, and per line.
 pub const CHUNK_TEXT_MAX: usize = 64 << 10;
-/// Lines in one chunk: empty lines cost too.
+/// Maximum lines per chunk, since even empty lines have overhead.
 const CHUNK_LINES_MAX: usize = 4096;
-/// Chunks waiting for the stream; then the reader of the log waits.
+/// Chunks buffered before the log reader blocks.
 const CHUNKS_WAITING: usize = 2;
-/// Without a line for so long the answer begins with an empty chunk.
+/// If no line arrives within this time, the response starts with an empty chunk.
 const FIRST_WORD: Duration = Duration::from_millis(250);
 
+/// Sends the chunks that `read` produces, or a refusal if it fails.
 pub(super) async fn answer<'w>(
     read: impl FnOnce(mpsc::Sender<LogChunk>) -> Boxed<'w, Result<(), LogError>>,
     writer: &mut FrameWriter,
@@ -53,7 +54,7 @@ pub(super) async fn answer<'w>(
             }
         }
     }
-    // The sender is gone, so the reading has ended or is about to.
+    // The sender was dropped, so the reader has finished or is about to.
     let outcome = match outcome {
         Some(outcome) => outcome,
         None => reading.await,
@@ -73,7 +74,7 @@ pub(super) async fn answer<'w>(
     }
 }
 
-/// Chunks of at most [`CHUNK_TEXT_MAX`] of text; a longer line becomes several.
+/// Splits a chunk into chunks of at most [`CHUNK_TEXT_MAX`] bytes of text. A longer line becomes several lines.
 fn split(chunk: LogChunk) -> Vec<LogChunk> {
     let mut parts = Vec::new();
     let (mut lines, mut size) = (Vec::new(), 0);

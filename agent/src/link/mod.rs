@@ -1,11 +1,11 @@
-//! The link to the control plane.
+//! The agent's connection to the control plane.
 //!
-//! It joins the cluster once, then keeps one session with a server: takes desired sets, hands on
-//! reports, answers heartbeats and requests for logs, renews the certificate. It never starts or stops
-//! a workload and never makes one wait: while there is no session, everything runs as it last was.
+//! The link joins the cluster once and then keeps one session with a server. It receives desired sets, sends reports,
+//! answers heartbeats and log requests, and renews the certificate. It never starts, stops or blocks a workload:
+//! without a session, everything keeps running unchanged.
 //!
 //! ```text
-//! run: dial a server -> Hello -> Welcome -> session until it breaks -> pause (full jitter, at most 1 s) -> next server
+//! run: dial a server -> Hello -> Welcome -> session until it breaks -> backoff (full jitter, at most 1 s) -> next server
 //! session: read  Desired -> accept (durable) -> empty report with the new generation
 //!          write full report, then each batch of changes, pongs
 //!          renew at half life    serve log streams    watch for silence
@@ -36,20 +36,19 @@ use session::End;
 
 use crate::workloads::Workloads;
 
-/// First and longest pause between two tries to reach any server.
+/// Initial and maximum delay between connection attempts.
 ///
-/// Must stay well below the lease of a node (5 s): one that is silent for longer is declared lost.
-/// Full jitter, so that a thousand agents whose
-/// server died do not knock at the others at once.
+/// Must stay well below the node lease (5 s), after which a silent node is declared lost. Full jitter keeps a thousand
+/// agents whose server died from reconnecting to the others all at once.
 const PAUSE_FIRST: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// First and longest wait for a server to answer.
+/// Initial and maximum connect timeout.
 const CONNECT_FIRST: Duration = Duration::from_millis(600);
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// The same failure is logged this often.
+/// Minimum interval between logs of the same failure.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
-/// Where the link stands.
+/// Connection state of the link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkStatus {
     /// Not connected yet.
@@ -57,33 +56,33 @@ pub enum LinkStatus {
     Connected {
         server: String,
     },
-    /// No session; the text says why. The link tries again by itself.
+    /// No session, for the given reason. The link reconnects automatically.
     Disconnected {
         reason: String,
     },
-    /// Sent away with a code of `optimus explain`. The link tries again, but a person must act; where another host is this node
-    /// it does not.
+    /// Rejected by the server, with a code for `optimus explain`. An operator must act. The link keeps retrying, unless
+    /// another host is using this node's identity.
     Refused {
         code: String,
         message: String,
     },
 }
 
-/// Keeps the session with the control plane.
+/// Maintains the session with the control plane.
 pub struct Link {
     identity: Mutex<AgentIdentity>,
     workloads: Arc<dyn Workloads>,
     env: Env,
     status: watch::Sender<LinkStatus>,
-    /// Whether the next connection is for renewing.
+    /// Tracks whether the next connection must renew the certificate.
     renewal: renewal::Renewal,
     endpoints: Endpoints,
 }
 
-/// Makes the UDP endpoint that sessions dial from.
+/// Factory for the UDP endpoint that sessions dial from.
 pub type Endpoints = Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
 
-/// Keeps the session with the control plane until `shutdown`.
+/// Maintains the session with the control plane until `shutdown`.
 pub async fn run(identity: AgentIdentity, workloads: Arc<dyn Workloads>, env: Env, shutdown: CancellationToken) {
     Link::new(identity, workloads, env).run(shutdown).await;
 }
@@ -100,12 +99,12 @@ impl Link {
         }
     }
 
-    /// The same, dialling from endpoints of its own: simulated agents can be cut off so.
+    /// Replaces the endpoint factory, so that tests can partition simulated agents.
     pub fn with_endpoints(self, endpoints: Endpoints) -> Self {
         Link { endpoints, ..self }
     }
 
-    /// Follows where the link stands.
+    /// Subscribes to the connection state.
     pub fn status(&self) -> watch::Receiver<LinkStatus> {
         self.status.subscribe()
     }
@@ -115,7 +114,7 @@ impl Link {
         keep_up("link", &*self.env.clock, &shutdown, || self.hold(&shutdown)).await;
     }
 
-    /// One session after the other.
+    /// Runs sessions one after another, reconnecting when each ends.
     async fn hold(&self, shutdown: &CancellationToken) {
         let mut log = Log { env: self.env.clone(), last: None };
         let mut failures = 0u32;
@@ -133,7 +132,7 @@ impl Link {
                     };
                     let Some(end) = end else {
                         open.close(transport::close::DONE.into(), b"the agent is stopping");
-                        // Lets the farewell leave, so that the server need not wait for silence.
+                        // Let the close frame go out, so that the server need not wait for a timeout.
                         let _ = tokio::time::timeout(Duration::from_millis(200), open.wait_idle()).await;
                         break;
                     };
@@ -147,7 +146,7 @@ impl Link {
                     tries.again(address);
                     continue;
                 }
-                // A session that stood. Its server comes last now: it may be gone, and the others are not.
+                // An established session broke. Try its server last, since it may be down while the others are up.
                 End::Lost { .. } => failures = 0,
                 End::Failed { .. } | End::Refused { .. } => failures = failures.saturating_add(1),
             }
@@ -162,7 +161,7 @@ impl Link {
                 End::Renewed => LinkStatus::Connecting,
             });
             if is_second {
-                // The other host is the node. It must not lose that to us the next time it falls silent for a moment.
+                // Another host owns this node identity. Do not take it over the next time that host is briefly silent.
                 tracing::error!("this agent does not ask again before it is started anew");
                 shutdown.cancelled().await;
                 break;
@@ -180,14 +179,14 @@ impl Link {
     }
 }
 
-/// How long a server gets to answer. With others to try, little at first: one that died answers never. It grows with
-/// each round of failures, for a slow network or servers busy with a thousand of us.
+/// Returns the connect timeout. With several servers it starts short, because a dead server never answers. It grows
+/// with each round of failures, to allow for a slow network or servers busy with a thousand agents.
 fn patience(failures: u32, servers: usize) -> Duration {
     let rounds = failures / u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
     if servers <= 1 { CONNECT_MAX } else { CONNECT_FIRST.saturating_mul(1 << rounds.min(10)).min(CONNECT_MAX) }
 }
 
-/// Which server comes next: round and round in the node's own order, even when the list changes on the way.
+/// Round-robin over the servers in the node's own order. Tolerates changes to the list.
 #[derive(Debug, Default)]
 struct Tries {
     last: Option<String>,
@@ -195,7 +194,7 @@ struct Tries {
 }
 
 impl Tries {
-    /// `order`: at least one address.
+    /// Returns the next address. `order` must not be empty.
     fn next(&mut self, order: &[String]) -> String {
         let after = self.last.as_ref().and_then(|last| order.iter().position(|a| a == last));
         let next = match after {
@@ -214,18 +213,18 @@ impl Tries {
     }
 }
 
-/// Full jitter: anything from nothing to twice the pause before, up to [`PAUSE_MAX`].
+/// Returns a delay with full jitter: between zero and a limit that doubles with each failure, up to [`BACKOFF_MAX`].
 fn pause(failures: u32, fraction: f64) -> Duration {
     let limit = PAUSE_FIRST.saturating_mul(1 << failures.min(10)).min(PAUSE_MAX);
     limit.mul_f64(fraction.clamp(0.0, 1.0))
 }
 
-/// True for refusals that end by themselves.
+/// Whether a refusal is temporary and needs no operator action.
 fn heals(refusal: &str) -> bool {
     [code::NO_LEADER, code::OVERLOADED, code::TIMED_OUT, code::INTERNAL].iter().any(|c| c.code == refusal)
 }
 
-/// Logs the ends of sessions: each new kind at once, the same again every [`LOG_EVERY`].
+/// Logs the ends of sessions. A repeated failure is logged only every [`LOG_REPEAT_INTERVAL`].
 struct Log {
     env: Env,
     last: Option<(String, Duration)>,

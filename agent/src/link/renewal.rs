@@ -1,7 +1,8 @@
-//! Renewing the certificate, and following the cluster's CAs.
+//! Certificate renewal and CA rotation on the agent.
 //!
-//! It is renewed at half its life, and at once when another CA has begun to sign. Whether it has expired is the server's
-//! to say: our own clock may be hours off, so what it says is a guess that is dropped when the server knows better.
+//! The certificate is renewed at half its lifetime, and immediately when a new CA starts signing. The server decides
+//! whether it has expired. The local clock may be hours off, so it only provides a guess that the server's answer
+//! overrides.
 
 use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Duration;
@@ -15,30 +16,30 @@ use tokio::sync::{Notify, mpsc};
 use super::Link;
 use super::session::End;
 
-/// How often the certificate's age is looked at, and a renewal without an answer asked for again.
+/// Interval between certificate age checks, and between retries of an unanswered renewal.
 const CHECK: Duration = Duration::from_secs(60);
-/// The nodes of a cluster spread their renewals over this when another CA begins to sign.
+/// Window over which nodes spread their renewals when a new CA starts signing.
 const SPREAD: Duration = Duration::from_secs(5);
 
-/// What the server and our clock say of the certificate.
+/// Renewal state that persists across sessions.
 #[derive(Debug, Default)]
 pub struct Renewal {
     doubt: AtomicU8,
-    /// Protocol of the session.
+    /// Protocol version of the session.
     version: AtomicU16,
-    /// Another CA signs.
+    /// Notified when a new CA starts signing.
     superseded: Notify,
 }
 
-/// Our clock is believed.
+/// The local clock decides whether the certificate has expired.
 const BELIEVED: u8 = 0;
 /// The server said that the certificate has expired.
 const MUST: u8 = 1;
-/// The certificate was renewed just now: if it seems expired, our clock is wrong.
+/// The certificate was just renewed. If it appears expired, the local clock is wrong.
 const FRESH: u8 = 2;
 
 impl Renewal {
-    /// Whether the next connection has to renew before anything else.
+    /// Whether the next connection must renew the certificate before anything else.
     pub fn first(&self, seems_expired: bool) -> bool {
         match self.doubt.load(Ordering::Relaxed) {
             MUST => true,
@@ -51,7 +52,7 @@ impl Renewal {
         self.doubt.store(FRESH, Ordering::Relaxed);
     }
 
-    /// A server has sent us away.
+    /// Records a refusal from a server.
     pub fn refused(&self, refusal: &str) {
         if refusal == code::CERTIFICATE_EXPIRED.code {
             self.doubt.store(MUST, Ordering::Relaxed);
@@ -67,13 +68,13 @@ impl Renewal {
         self.version.load(Ordering::Relaxed) >= VERSION_TRUST
     }
 
-    /// The answer to ping `n` at `now` of our wall clock.
+    /// Builds the response to ping `n`. `now` is the local wall clock time.
     pub fn pong(&self, n: u64, now: Timestamp) -> Message {
         if self.tells() { ClockPong { n, at: now }.into() } else { Pong { n }.into() }
     }
 }
 
-/// Takes the CAs to trust and tells the server; false when the session is ending.
+/// Stores a new trust bundle and acknowledges it. Returns false if the session is ending.
 pub async fn take(link: &Link, trust: Trust, out: &mpsc::Sender<Message>) -> bool {
     let taken = link.identity().trust(trust.progress, trust.roots);
     match taken {
@@ -90,17 +91,17 @@ pub async fn take(link: &Link, trust: Trust, out: &mpsc::Sender<Message>) -> boo
     tell(link, out).await
 }
 
-/// Tells the server what we trust and whose certificate we hold; false when the session is ending.
+/// Reports the trusted CAs and the certificate's signer to the server. Returns false if the session is ending.
 pub async fn tell(link: &Link, out: &mpsc::Sender<Message>) -> bool {
     let trusting = link.identity().trusting();
     !link.renewal.tells() || out.send(trusting.into()).await.is_ok()
 }
 
-/// Asks for a fresh certificate when it is due. Goes by the wall clock in short steps, as a host may sleep.
+/// Requests a new certificate when one is due. Polls the wall clock at short intervals, because the host may suspend.
 pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> End {
     let clock = &link.env.clock;
-    // A clock that runs far ahead finds every certificate old. One that came in this session is as old as the session
-    // has been since, whatever the clock says.
+    // A clock that is far ahead makes every certificate look old. So the age of one received in this session is
+    // measured on the monotonic clock.
     let mut held = (link.identity().not_after, None);
     loop {
         let due = {

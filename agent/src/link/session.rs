@@ -22,36 +22,35 @@ use tokio::task::JoinSet;
 use super::{Link, LinkStatus, calls, renewal, usage};
 use crate::artifacts::ServerLink;
 
-/// A server pings every second; after this much silence it is taken for gone, so that a node whose server died is back
-/// with another two seconds later. Silence means no packet at all: a faster heartbeat would cost servers 8 % of a core
-/// for each thousand beats a second, and QUIC acknowledges a probe at once even where the server is busy.
+/// Time without any packet after which the server is considered dead. Servers ping every second, so a node whose server
+/// died reconnects to another within two seconds. Packets are used instead of a faster heartbeat, which would cost a
+/// server 8% of a core per thousand beats per second, and QUIC acknowledges a probe immediately even on a busy server.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
-/// After this much, longer than a heartbeat, a probe is sent for the server to acknowledge.
+/// Silence, longer than the heartbeat interval, after which a probe is sent for the server to acknowledge.
 const PROBE_AFTER: Duration = Duration::from_millis(1100);
 const SILENCE_CHECK: Duration = Duration::from_millis(100);
-/// Of the time between two looks at the silence at most this much counts. Whoever was stopped, or waited for a disk, did not listen, and
-/// must not leave a server that is there: that would throw out who is inside a copy. With the pause between two pings it is no more than
-/// [`SILENCE_MAX`].
+/// Maximum silence counted per check. An agent that was stopped or blocked on disk was not listening, and must not drop
+/// a live server, which would disconnect attached clients. This plus the ping interval does not exceed [`SILENCE_MAX`].
 const UNHEARD_MAX: Duration = Duration::from_millis(400);
-/// Packets without a single message are a server that answers but does not serve.
+/// Maximum time with packets but no message, which indicates a server that is up but not serving.
 const MUTE_MAX: Duration = Duration::from_secs(4);
-/// Messages waiting for the control stream beside reports: pongs, renewals, acknowledgements.
+/// Queue size for control messages other than reports: pongs, renewals and acknowledgements.
 const OUTGOING: usize = 16;
 /// A report is sent in frames of about this many bytes.
 const REPORT_FRAME: usize = 1 << 20;
-/// Longest answer to a greeting or a renewal.
+/// Maximum size of the response to a hello or a renewal request.
 const ANSWER_MAX: usize = 64 << 10;
 
-/// How a session, or the try to have one, ended.
+/// Outcome of a session or of a connection attempt.
 #[derive(Debug)]
 pub enum End {
-    /// There was none.
+    /// No session was established.
     Failed { reason: String },
-    /// The server sent us away.
+    /// The server rejected the node.
     Refused { code: String, message: String },
-    /// There was one, and it broke.
+    /// An established session broke.
     Lost { reason: String },
-    /// The expired certificate is fresh again: connect anew.
+    /// The expired certificate was renewed; reconnect.
     Renewed,
 }
 
@@ -63,7 +62,7 @@ impl End {
         End::Lost { reason: reason.into() }
     }
 
-    /// What a broken stream means before (`make` = failed) or after (`make` = lost) the welcome.
+    /// Converts a stream error. `make` is `failed` before the welcome and `lost` after it.
     pub(super) fn of_frame(error: &FrameError, make: fn(String) -> End) -> Self {
         match error.connection() {
             Some(lost) => Self::of_connection(lost, make),
@@ -81,7 +80,7 @@ impl End {
                 let (code, message) = text.split_once(' ').unwrap_or(("", &text));
                 End::Refused { code: code.to_owned(), message: message.to_owned() }
             }
-            // The server ended the handshake over our certificate.
+            // The server rejected the node's certificate in the TLS handshake.
             ConnectionError::ConnectionClosed(frame) if (0x100..0x200).contains(&u64::from(frame.error_code)) => {
                 End::Refused { code: code::NODE_REFUSED.code.into(), message: text }
             }
@@ -90,7 +89,7 @@ impl End {
     }
 }
 
-/// Connects to the server at `address`, which gets `patience` to answer, and serves until the session ends.
+/// Connects to the server at `address` within `connect_timeout`, and serves until the session ends.
 pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, patience: Duration) -> End {
     match connect(link, endpoint, address, patience).await {
         Ok(Welcomed { connection, reader, writer, version }) => {
@@ -99,23 +98,23 @@ pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, patience: Dura
             link.workloads.connected(Some(ServerLink { connection: connection.clone(), version }));
             let end = serve(link, &connection, reader, writer, version).await;
             link.workloads.connected(None);
-            connection.close(close::DONE.into(), b""); // a no-op where it is gone
+            connection.close(close::DONE.into(), b""); // no-op if already closed
             end
         }
         Err(end) => end,
     }
 }
 
-/// A session that has begun.
+/// An established session.
 struct Welcomed {
     connection: Connection,
     reader: FrameReader,
     writer: FrameWriter,
-    /// Of the protocol.
+    /// Negotiated protocol version.
     version: u16,
 }
 
-/// Dials and greets (or renews, if the certificate is good for nothing else).
+/// Dials and sends the hello, or a renewal request if the certificate has expired.
 async fn connect(link: &Link, endpoint: &Endpoint, address: &str, patience: Duration) -> Result<Welcomed, End> {
     let identity = link.identity().clone();
     let config = tls::member_client(&identity.roots, &identity.certificate, &identity.key, ALPN_AGENT, &link.env.clock)
@@ -152,7 +151,7 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, patience: Dura
         let answer = reader.next().await?;
         Ok::<_, FrameError>((reader, writer, answer))
     };
-    // A commit is between greeting and welcome.
+    // The server commits between hello and welcome, so allow extra time.
     let greeted = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, greeting).await;
     match greeted {
         Ok(Ok((mut reader, writer, Some(Message::Welcome(Welcome { version, cluster, heartbeat: _ }))))) if !expired => {
@@ -184,7 +183,7 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, patience: Dura
     }
 }
 
-/// All loops of a welcomed session; the first to end ends it.
+/// Runs all loops of an established session. The first to finish ends the session.
 async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer: FrameWriter, version: u16) -> End {
     let (out, outgoing) = mpsc::channel(OUTGOING);
     let (newest, desired) = watch::channel(None);
@@ -204,7 +203,7 @@ async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer
     }
 }
 
-/// Tells what has changed of the node since the greeting. Who is inside a copy stays there: the session goes on.
+/// Sends changes to the node's facts within the session, so that attached clients stay connected.
 async fn facts(link: &Link, out: &mpsc::Sender<Message>) -> End {
     loop {
         link.workloads.facts_changed().await;
@@ -237,7 +236,8 @@ async fn read(
                     return End::lost("the session is ending");
                 }
             }
-            // Only the newest counts: one that arrives while another is stored takes the place of those between.
+            // Only the newest set matters. One that arrives while another is being stored replaces any that are
+            // waiting.
             Message::Desired(desired) => {
                 newest.send_replace(Some(desired));
             }
@@ -289,12 +289,13 @@ async fn read(
     }
 }
 
-/// While there are exclusive copies. What counts is when we asked, not when the answer came.
+/// Requests lease renewals while exclusive allocations exist. A lease is measured from the time of the request, not of
+/// the response.
 async fn ask_for_leases(link: &Link, out: &mpsc::Sender<Message>) -> End {
     let clock = &link.env.clock;
     loop {
         link.workloads.wants_lease().await;
-        // Rounded down, so that a lease is never longer by it.
+        // Round down, so that rounding never extends a lease.
         let at = clock.monotonic().as_millis() as u64;
         if out.send(LeaseAsk { at }.into()).await.is_err() {
             return End::lost("the session is ending");
@@ -303,8 +304,9 @@ async fn ask_for_leases(link: &Link, out: &mpsc::Sender<Message>) -> End {
     }
 }
 
-/// Hands desired sets to the workloads; slow ones hold up neither heartbeat nor reports. So it does with leases, in the order in
-/// which they came: a copy that runs elsewhere by now must be known to, before anything exclusive starts.
+/// Passes desired sets to the handler, separately from heartbeats and reports so that a slow one delays neither. Lease
+/// grants pass through here too, in order of arrival: the agent must learn that a replica has moved before it starts
+/// anything exclusive.
 async fn accept(
     link: &Link,
     mut desired: watch::Receiver<Option<Desired>>,
@@ -368,14 +370,14 @@ async fn send_report(writer: &mut FrameWriter, report: Report) -> Result<(), Fra
     Ok(())
 }
 
-/// Reports of about [`REPORT_FRAME`] bytes each; at least one.
+/// Splits a report into one or more of about [`REPORT_FRAME`] bytes each.
 fn split(report: Report) -> Vec<Report> {
     let Report { generation, statuses, gone } = report;
     let mut parts = vec![Report { generation, statuses: vec![], gone: vec![] }];
     let mut size = 0;
     for status in statuses {
         if status.0.len() > STATUS_MAX {
-            // The server would not take it; sending it again and again would cost the session.
+            // The server would reject it, and resending it would break every session.
             tracing::error!(bytes = status.0.len(), "the status of an allocation is too long to be reported");
             continue;
         }
@@ -388,16 +390,16 @@ fn split(report: Report) -> Vec<Report> {
             part.statuses.push(status);
         }
     }
-    // In the last: after the last words of what is gone.
+    // Send `gone` last, after the final statuses of those allocations.
     if let Some(part) = parts.last_mut() {
         part.gone = gone;
     }
     parts
 }
 
-/// Serves the streams the server opens; the transport bounds how many there are.
+/// Serves the streams that the server opens. The transport limits their number.
 async fn streams(link: &Link, connection: &Connection) -> End {
-    let mut open = JoinSet::new(); // ends all of them with the session
+    let mut open = JoinSet::new(); // aborts all of them when the session ends
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
@@ -415,7 +417,7 @@ async fn streams(link: &Link, connection: &Connection) -> End {
     }
 }
 
-/// Notices that the server is gone long before QUIC gives the connection up.
+/// Detects a dead server long before the QUIC idle timeout.
 async fn silence(link: &Link, connection: &Connection, heard: &Mutex<Duration>, out: &mpsc::Sender<Message>) -> End {
     let clock = &link.env.clock;
     let (mut packets, mut message): (Still<u64>, Still<Duration>) = Default::default();
@@ -435,13 +437,14 @@ async fn silence(link: &Link, connection: &Connection, heard: &Mutex<Duration>, 
         }
         probed &= !silent.is_zero();
         if !probed && silent > PROBE_AFTER {
-            // Any message will do; servers of all versions take a pong nobody asked for. A full queue is traffic enough.
+            // Any message works, and servers of all versions accept an unsolicited pong. A full queue is already
+            // traffic.
             probed = out.try_send(Pong { n: 0 }.into()).is_ok();
         }
     }
 }
 
-/// For how long the newest that was heard has been the same.
+/// Measures how long an observed value has stayed the same.
 #[derive(Debug, Default)]
 struct Still<T> {
     newest: T,
@@ -449,7 +452,7 @@ struct Still<T> {
 }
 
 impl<T: PartialEq> Still<T> {
-    /// `passed`: since the look before.
+    /// Records the latest value and returns the idle time. `passed` is the time since the previous call.
     fn look(&mut self, newest: T, passed: Duration) -> Duration {
         self.lasts = if self.newest == newest { self.lasts + passed.min(UNHEARD_MAX) } else { Duration::ZERO };
         self.newest = newest;

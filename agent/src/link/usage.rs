@@ -1,4 +1,4 @@
-//! Tells the server what is used, on a stream of its own: the newest figures, as changes to those told before.
+//! Sends resource usage to the server on a dedicated stream, as deltas from the previous report.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::session::End;
 use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
-/// Sends for as long as the session lasts; to a server of an older version, nothing.
+/// Sends usage for the duration of the session. Sends nothing to a server that is too old to support it.
 pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut every: watch::Receiver<Span>) -> End {
     if version < VERSION_USAGE {
         return std::future::pending().await;
@@ -41,7 +41,7 @@ pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut
     }
 }
 
-/// What the server knows.
+/// The usage last sent to the server, from which deltas are computed.
 #[derive(Default)]
 struct Told {
     host: Figures,
@@ -50,7 +50,7 @@ struct Told {
 }
 
 impl Told {
-    /// What to tell of the newest readings; nothing if they are none, or the same ones.
+    /// Returns the delta for the newest readings, or `None` if there are no new readings.
     fn next(&mut self, readings: Vec<(Subject, Reading)>) -> Option<Usage> {
         let at = readings.iter().map(|(_, reading)| reading.at).max().filter(|at| *at != self.at)?;
         let mut usage = Usage { at, host: vec![], allocs: vec![], gone: vec![] };

@@ -1,9 +1,8 @@
-//! The output of allocations: reading what the runners wrote, and keeping it within bounds.
+//! Allocation logs: reading what the runners wrote, and limiting its size.
 //!
-//! A runner writes `allocs/<alloc>/<attempt>/log.<n>`, one line as `<unix_ms> <O|E> text`, and starts the
-//! next segment when one is full. Runners write whether or not an agent is there; this only ever reads and
-//! deletes, and packs what is no longer written to. [`segments`] finds the files, [`reader`] walks through them, [`pack`] and
-//! [`retention`] keep them within bounds.
+//! A runner writes `allocs/<alloc>/<attempt>/log.<n>`, with each line as `<unix_ms> <O|E> text`, and starts a new
+//! segment when one is full. Runners write even while no agent is running; this module only reads, compresses and
+//! deletes. [`segments`] lists the files, [`reader`] reads them, and [`compress`] and [`retention`] bound their size.
 
 pub mod pack;
 pub mod reader;

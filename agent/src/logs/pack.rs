@@ -1,6 +1,6 @@
-//! Packs the segments of a running attempt that are no longer written to, and deletes what is too old or too much.
+//! Compresses the closed log segments of a running attempt, and deletes those beyond the age or size limit. Blocking.
 //!
-//! The runner begins segments and bounds those that nobody packed: it is there when no agent is. Blocking.
+//! The runner rotates segments and bounds the uncompressed ones, because it keeps running while no agent is.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,17 +12,18 @@ use optimus_common::units::Bytes;
 
 use super::segments;
 
-/// Output shrinks to a tenth at this level, and a mebibyte of it costs some milliseconds.
+/// zstd level. Logs shrink to a tenth, at a few milliseconds per MiB.
 const LEVEL: i32 = 3;
 
-/// `budget`: most bytes of packed segments. `age`: what was last written to longer ago goes.
+/// Compresses closed segments, and deletes those beyond `budget` bytes of compressed data or last written more than
+/// `age` ago.
 pub fn tidy(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Result<()> {
     let mut closed = segments::of_attempt_in(run_dir)?;
-    closed.pop(); // it is written to, or has the last word
+    closed.pop(); // the newest segment is still being written, or holds the final lines
     let oldest = age.and_then(|age| SystemTime::now().checked_sub(age));
     let mut used = 0;
     for (number, path) in closed.into_iter().rev() {
-        let Some(written) = found(fs::metadata(&path))? else { continue }; // the runner needed its place
+        let Some(written) = found(fs::metadata(&path))? else { continue }; // the runner rotated it away
         let too_old = oldest.is_some_and(|oldest| written.modified().is_ok_and(|at| at < oldest));
         if too_old || used > budget.0 {
             found(fs::remove_file(&path))?;
@@ -35,14 +36,15 @@ pub fn tidy(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Result<
     Ok(())
 }
 
-/// Gives the size it has then. A reader finds it whole under one name or the other at any moment, also after a power cut.
+/// Compresses a segment and returns its new size. A reader always finds a complete segment under one of the two names,
+/// even after a power loss.
 fn pack(run_dir: &Path, number: u64, plain: &Path) -> io::Result<u64> {
     let Some(mut from) = found(File::open(plain))? else { return Ok(0) };
     let (making, packed) = (run_dir.join(".packing"), run_dir.join(segments::packed_name(number)));
-    // For its owner and group, as segments are.
+    // Same permissions as the uncompressed segments.
     let mut to = File::options().write(true).create(true).truncate(true).mode(0o640).open(&making)?;
     zstd::stream::copy_encode(&mut from, &mut to, LEVEL)?;
-    to.set_modified(from.metadata()?.modified()?)?; // its age is that of its lines
+    to.set_modified(from.metadata()?.modified()?)?; // age is measured from the last line written
     to.sync_all()?;
     fs::rename(&making, packed)?;
     found(fs::remove_file(plain))?;

@@ -1,9 +1,9 @@
-//! Walks through the segments of an allocation in order: from the start, from a time, or from the last `n`
-//! lines; then, if asked, follows what is written.
+//! Reads the log segments of an allocation in order: from the start, from a time, or from the last `n` lines, and
+//! optionally follows new output.
 //!
-//! Memory is bounded by one chunk whatever is asked: the start of the last `n` lines is found by counting
-//! line ends backwards, then everything is streamed forward. What is packed, and lines that are searched for, can only be counted
-//! from the front: those are read twice.
+//! Memory use is bounded by one chunk. The start of the last `n` lines is found by counting newlines backwards, and the
+//! rest is streamed forward. Compressed segments and search matches can only be counted from the front, so they are
+//! read twice.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -19,40 +19,40 @@ use tokio::sync::mpsc;
 
 use super::segments::{self, Segment, Source};
 
-/// Most text in one chunk.
+/// Maximum bytes of text per chunk.
 pub const CHUNK_BYTES_MAX: usize = 64 << 10;
-/// Most lines in one chunk.
+/// Maximum lines per chunk.
 pub const CHUNK_LINES_MAX: usize = 500;
-/// Longest line handed on; the rest of a longer one is cut. Runners cut sooner.
+/// Maximum line length; longer lines are truncated. Runners split lines at a shorter length.
 pub const LINE_MAX: usize = 16 << 10;
-/// Pause between two looks for new output while following.
+/// Interval between polls for new output while following.
 pub const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
 const BLOCK: usize = 64 << 10;
 
-/// Where a reader stands.
+/// The segment currently being read.
 struct Open {
     segment: Segment,
     file: BufReader<Source>,
-    /// The start of a line whose end was not written yet.
+    /// The start of a line whose end has not been written yet.
     partial: Vec<u8>,
 }
 
-/// Reads an allocation's output in order. Blocking: run it off the async threads.
+/// Reads an allocation's logs in order. Blocking, so run it outside the async threads.
 pub struct Reader {
     alloc_dir: PathBuf,
     since: Option<Timestamp>,
-    /// Only lines in which it is found, but for the first so many.
+    /// If set, only matching lines are returned, after skipping the first `skip` of them.
     grep: Option<Regex>,
     skip: u64,
     open: Option<Open>,
-    /// Segments up to this one are done.
+    /// The last segment that has been read completely.
     done: Option<Segment>,
-    /// Later ones are not read.
+    /// If set, later segments are not read.
     last: Option<Segment>,
 }
 
 impl Reader {
-    /// At the first line, or at the last `tail` lines of what is there.
+    /// Creates a reader at the first line, or at the last `tail` lines.
     pub fn new(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>) -> io::Result<Self> {
         let mut reader = Reader { alloc_dir: alloc_dir.to_owned(), since, grep: None, skip: 0, open: None, done: None, last: None };
         let Some(tail) = tail else { return Ok(reader) };
@@ -65,10 +65,10 @@ impl Reader {
                 return Ok(reader);
             }
         }
-        Ok(reader) // fewer lines than asked for: all of them
+        Ok(reader) // fewer lines than requested: return all of them
     }
 
-    /// At the first line in which `grep` is found, or at the last `tail` of them.
+    /// Creates a reader for the lines that match `grep`, or for the last `tail` of them.
     pub fn search(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>, grep: Regex) -> io::Result<Self> {
         let begin = |skip| Ok::<_, io::Error>(Reader { grep: Some(grep.clone()), skip, ..Reader::new(alloc_dir, since, None)? });
         let Some(tail) = tail else { return begin(0) };
@@ -81,7 +81,8 @@ impl Reader {
         }
     }
 
-    /// Reads no further than the segment that is written now: who prints faster than we read would keep us for ever.
+    /// Limits the reader to the segments that exist now. Otherwise a workload that writes faster than the reader reads
+    /// would keep it going forever.
     pub fn to_here(self) -> io::Result<Self> {
         let last = segments::list(&self.alloc_dir)?.pop();
         Ok(Reader { last, ..self })
@@ -96,7 +97,7 @@ impl Reader {
         wanted
     }
 
-    /// The next lines; empty when the end of what is written now is reached.
+    /// Returns the next lines, or none at the current end of the log.
     pub fn next_chunk(&mut self) -> io::Result<Vec<LogLine>> {
         let mut lines = Vec::new();
         let mut bytes = 0;
@@ -112,14 +113,14 @@ impl Reader {
                         lines.push(line);
                     }
                 }
-                // At its end: go on to the next one, if the runner has.
+                // End of the segment: move to the next one, if the runner has started it.
                 None => {
                     let current_segment = current.segment.clone();
                     if self.following(Some(&current_segment))?.is_none() {
                         break;
                     }
                     let Some(current) = &mut self.open else { break };
-                    // The runner finishes a segment before it makes the next: read what came in between.
+                    // The runner finishes a segment before it creates the next, so read anything written in between.
                     if let Some(line) = read_line(&mut current.file, &mut current.partial)? {
                         lines.extend(parse(&line).filter(|line| self.wants(line)));
                         continue;
@@ -134,7 +135,7 @@ impl Reader {
         Ok(lines)
     }
 
-    /// A last line that has no end, once no more is expected.
+    /// Returns an unterminated last line, for use when no more output is expected.
     pub fn rest(&mut self) -> Option<LogLine> {
         let rest = std::mem::take(&mut self.open.as_mut()?.partial);
         parse(&rest).filter(|line| self.wants(line))
@@ -148,7 +149,7 @@ impl Reader {
                     self.open = Some(Open { segment: next, file: BufReader::with_capacity(BLOCK, file), partial: Vec::new() });
                     return Ok(true);
                 }
-                None => self.done = Some(next), // rotated away in this moment
+                None => self.done = Some(next), // just rotated away
             }
         }
     }
@@ -160,7 +161,7 @@ impl Reader {
     }
 }
 
-/// A segment at its last `wanted` lines, and how many there are; unset: it was deleted.
+/// Opens a segment at its last `wanted` lines and returns how many there are. Returns `None` if it was deleted.
 fn last_of(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Source>, u64)>> {
     let reader = |source| BufReader::with_capacity(BLOCK, source);
     match segments::open(segment)? {
@@ -171,7 +172,7 @@ fn last_of(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Sourc
             Ok(Some((reader(Source::Plain(file)), found)))
         }
         Some(packed) => {
-            // Nothing is added to it any more.
+            // A compressed segment never changes, so it can be read twice.
             let all = skip_lines(&mut reader(packed), u64::MAX)?;
             let Some(again) = segments::open(segment)? else { return Ok(None) };
             let mut again = reader(again);
@@ -181,7 +182,7 @@ fn last_of(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Sourc
     }
 }
 
-/// Passes over lines; how many there were.
+/// Skips up to `limit` lines and returns the number skipped.
 fn skip_lines(file: &mut BufReader<Source>, most: u64) -> io::Result<u64> {
     let mut passed = 0;
     while passed < most {
@@ -200,7 +201,7 @@ fn skip_lines(file: &mut BufReader<Source>, most: u64) -> io::Result<u64> {
     Ok(passed)
 }
 
-/// Offset at which the last `wanted` lines begin, and how many lines follow it.
+/// Returns the offset at which the last `wanted` lines begin, and the number of lines after it.
 fn seek_back(file: &File, wanted: u64) -> io::Result<(u64, u64)> {
     let length = file.metadata()?.len();
     if wanted == 0 {
@@ -226,7 +227,8 @@ fn seek_back(file: &File, wanted: u64) -> io::Result<(u64, u64)> {
     Ok((0, found + u64::from(length > 0)))
 }
 
-/// One whole line without its end, or nothing yet; what there is of it stays in `partial`, cut at [`LINE_MAX`].
+/// Reads one complete line without its newline. An incomplete line stays in `partial`. Lines are truncated at
+/// [`LINE_MAX`].
 fn read_line(file: &mut BufReader<Source>, partial: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
     loop {
         let buffer = file.fill_buf()?;
@@ -246,8 +248,8 @@ fn read_line(file: &mut BufReader<Source>, partial: &mut Vec<u8>) -> io::Result<
     }
 }
 
-/// A line as runners write it. One that is not (a torn write, a foreign file) is handed on as it is, at time
-/// zero; an empty one is dropped.
+/// Parses a line in the runner's format. A malformed line (a torn write, a foreign file) is returned verbatim with time
+/// zero, and an empty one is dropped.
 fn parse(line: &[u8]) -> Option<LogLine> {
     if line.is_empty() {
         return None;
@@ -263,7 +265,7 @@ fn parse(line: &[u8]) -> Option<LogLine> {
     })
 }
 
-/// Streams into `out` to the end of what is there, or until `out` closes when following.
+/// Streams logs to `out` until the current end or, when following, until `out` closes.
 pub async fn stream(
     alloc_dir: PathBuf,
     since: Option<Timestamp>,
@@ -299,7 +301,7 @@ pub async fn stream(
             }
         } else {
             if let Some(line) = reader.rest() {
-                let _ = out.send(LogChunk { lines: vec![line] }).await; // the asker has gone
+                let _ = out.send(LogChunk { lines: vec![line] }).await; // the requester may be gone
             }
             return Ok(());
         }
@@ -310,7 +312,7 @@ async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Se
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// The last lines of one attempt, for a status: at most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
+/// Returns the last lines of one attempt, for its status: at most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
 pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
     for segment in segments::of_attempt(alloc_dir, attempt)?.into_iter().rev() {
@@ -327,7 +329,7 @@ pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
     Ok(lines)
 }
 
-/// At most [`TEXT_MAX`] bytes of a text.
+/// Truncates `text` to at most [`TEXT_MAX`] bytes.
 fn cut(mut text: String) -> String {
     if text.len() > TEXT_MAX {
         text.truncate(text.floor_char_boundary(TEXT_MAX));

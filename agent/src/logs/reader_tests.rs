@@ -1,4 +1,4 @@
-//! Reading output as it lies on disk and while it is written.
+//! Tests of reading logs, both at rest and while they are written.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -134,7 +134,7 @@ fn what_was_packed_reads_as_before_and_goes_when_it_is_too_much_or_too_old() {
     fs::remove_file(run.join("log.3")).unwrap();
     assert_eq!(last_lines(dir.path(), 1).unwrap().last().unwrap(), "line 2999");
 
-    // Beyond the budget the oldest go; beyond the age all but the newest.
+    // The size budget deletes the oldest segments. The age limit deletes all but the newest.
     super::super::pack::tidy(&run, optimus_common::Bytes(10), None).unwrap();
     assert_eq!(names(&run), [true, true]);
     super::super::pack::tidy(&run, optimus_common::Bytes::mib(1), Some(std::time::Duration::ZERO)).unwrap();

@@ -1,7 +1,7 @@
-//! What output is kept: a budget per allocation, and a number and a size for those that are gone.
+//! Log retention: a size budget per allocation, and count and size limits for removed allocations.
 //!
-//! A runner keeps the attempt it runs within its own budget; this bounds the attempts before it and
-//! allocations nobody holds any more.
+//! A runner keeps its own attempt within budget. This module bounds earlier attempts, and allocations that the node no
+//! longer holds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,19 +14,19 @@ use optimus_common::units::Bytes;
 
 use super::segments;
 
-/// Most attempts of one allocation that keep their directory, whatever their size.
+/// Maximum number of attempt directories kept per allocation, regardless of size.
 pub const ATTEMPTS_KEPT_MAX: usize = 10;
-/// Most ended allocations whose output is kept after the server dropped them.
+/// Maximum number of ended allocations whose logs are kept after the server has dropped them.
 pub const ENDED_KEPT_MAX: usize = 10;
-/// Most output of all of them together.
+/// Maximum total log size of those allocations.
 pub const ENDED_BYTES_MAX: Bytes = Bytes::mib(256);
 
-/// The budget of the attempt that runs; the other half is for those before it.
+/// Returns the log budget of the running attempt. The other half is for earlier attempts.
 pub fn attempt_budget(size: Bytes) -> Bytes {
     Bytes(size.0 / 2)
 }
 
-/// Makes room before `next` starts: deletes the oldest attempts until the others fit half of `size`. Blocking.
+/// Deletes the oldest attempts before `next` starts, until the rest fit in half of `size`. Blocking.
 pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()> {
     let room = attempt_budget(size).0;
     let mut used = 0;
@@ -34,7 +34,7 @@ pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()>
     for (age, attempt) in earlier.into_iter().rev().enumerate() {
         let dir = alloc_dir.join(attempt.to_string());
         used += size_of(&dir);
-        // The attempt right before is kept even when too large: its last lines say why it ended.
+        // Keep the previous attempt even if it is too large: its last lines explain why it ended.
         if age > 0 && (used > room || age >= ATTEMPTS_KEPT_MAX) {
             fs::remove_dir_all(&dir)?;
         }
@@ -42,7 +42,8 @@ pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()>
     Ok(())
 }
 
-/// Deletes the output of allocations not in `held` beyond the newest [`ENDED_KEPT_MAX`] or [`ENDED_BYTES_MAX`]. Blocking.
+/// Deletes the logs of allocations not in `held`, except the newest within [`ENDED_KEPT_MAX`] and [`ENDED_BYTES_MAX`].
+/// Blocking.
 pub fn sweep_ended(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<()> {
     let mut ended: Vec<(SystemTime, PathBuf)> = Vec::new();
     for entry in fs::read_dir(allocs_dir)? {
@@ -63,7 +64,7 @@ pub fn sweep_ended(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<()
     Ok(())
 }
 
-/// Bytes of the files in a directory and one level below; unreadable ones count nothing.
+/// Returns the size of the files in a directory and its direct subdirectories. Unreadable files count as zero.
 fn size_of(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {

@@ -1,6 +1,6 @@
-//! Which log files an allocation has, in the order they were written.
+//! Lists the log segments of an allocation in the order they were written.
 //!
-//! A segment is `log.N` while it is written and for a while after; then it is packed into `log.N.zst`.
+//! A segment is named `log.N` while it is written and for some time after. It is then compressed to `log.N.zst`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,15 +8,15 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// Segments of one allocation that are looked at; the newest win. Far above what any budget allows.
+/// Maximum number of segments listed per allocation, newest first. Far more than any budget allows.
 const SEGMENTS_MAX: usize = 10_000;
 
-/// One file of output. Ordered as written: by attempt, then by number.
+/// One log file. Segments are ordered by attempt, then by number.
 #[derive(Debug, Clone)]
 pub struct Segment {
     pub attempt: u32,
     pub number: u64,
-    /// Where it was when it was looked for: it may have been packed since.
+    /// Path at the time of listing. The segment may have been compressed since.
     pub path: PathBuf,
 }
 
@@ -42,7 +42,7 @@ impl Ord for Segment {
     }
 }
 
-/// What a segment is read from.
+/// An open segment, plain or compressed.
 pub enum Source {
     Plain(File),
     Packed(zstd::Decoder<'static, BufReader<File>>),
@@ -57,7 +57,7 @@ impl Read for Source {
     }
 }
 
-/// Opens a segment, packed by now or not; unset: it was deleted.
+/// Opens a segment, whether or not it has been compressed since it was listed. Returns `None` if it was deleted.
 pub fn open(segment: &Segment) -> io::Result<Option<Source>> {
     let plain = segment.path.with_file_name(plain_name(segment.number));
     for (path, packed) in [(&plain, false), (&plain.with_file_name(packed_name(segment.number)), true)] {
@@ -81,7 +81,7 @@ pub fn is_packed(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "zst")
 }
 
-/// Attempts with a directory, in order. A missing allocation has none.
+/// Returns the attempts that have a directory, in order. Empty if the allocation's directory is missing.
 pub fn attempts(alloc_dir: &Path) -> io::Result<Vec<u32>> {
     let mut attempts = numbers(alloc_dir, |name| name.parse().ok())?;
     attempts.sort_unstable();
@@ -115,7 +115,7 @@ pub fn of_attempt_in(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     })?;
     let mut found = BTreeMap::new();
     for (number, packed) in names {
-        // For a moment there are both.
+        // Both forms exist briefly during compression; prefer the plain one.
         let only_packed = found.entry(number).or_insert(true);
         *only_packed &= packed;
     }

@@ -1,4 +1,4 @@
-//! The manager with scripted runs: what it does with sets, ends and restarts of the agent.
+//! Tests of the manager with the mock driver: desired sets, exits and agent restarts.
 #![allow(clippy::unwrap_used)]
 
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::testing::{desired, probe, spec, test_env};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// An agent without an operating system below it; `restart` is the death of one and the birth of another.
+/// An agent with no real processes. `restart` simulates the agent dying and a new one starting.
 struct Node {
     dir: tempfile::TempDir,
     env: Env,
@@ -62,7 +62,7 @@ impl Node {
             live: Default::default(),
             checks: Default::default(),
             artifacts: None,
-            // No control group has that name.
+            // No cgroup can have this name.
             backups: Some(Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new())),
             files: Arc::new(crate::files::Files::new("optimus-test", None)),
             builds: None,
@@ -71,7 +71,7 @@ impl Node {
         let facts = NodeFacts::default();
         self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, facts, held).await);
     }
-    /// Ends the agent and leaves the runs.
+    /// Stops the agent and leaves its runs alive.
     async fn detach(&mut self) {
         let manager = self.manager.take().unwrap();
         manager.ctx.detach.cancel();
@@ -159,7 +159,7 @@ async fn an_agent_that_starts_again_restarts_nothing_and_reports_what_it_missed(
     assert_eq!(node.mock.starts(), 3);
 }
 
-/// The fault is ours, and must not cost the copy whoever looks after it.
+/// A bug in the agent must not leave an allocation without a worker.
 #[tokio::test]
 async fn a_copy_whose_worker_panicked_has_another_that_starts_and_stops_it() {
     let node = Node::new().await;
@@ -172,7 +172,7 @@ async fn a_copy_whose_worker_panicked_has_another_that_starts_and_stops_it() {
     assert_eq!((node.mock.starts(), node.mock.alive()), (2, 0));
 }
 
-/// Time that passes at once when nobody has anything to do.
+/// A clock on Tokio's paused time, which advances whenever all tasks are idle.
 struct Virtual(tokio::time::Instant);
 
 impl Clock for Virtual {
@@ -200,10 +200,10 @@ async fn a_day_without_a_server_is_like_any_other_and_all_of_it_is_told_afterwar
         assert!(node.mock.exit(dies.id, hour));
         node.until(dies.id, "running again", |s| s.phase == Phase::Running && s.restarts == hour as u32).await;
         if hour == 12 {
-            node.restart().await; // with no server to ask either
+            node.restart().await; // also without a server
         }
     }
-    // One is back, and wants what it wanted before.
+    // A server returns with the same desired set.
     node.accept(8, vec![stays.clone(), dies.clone()]).await;
     let report = node.manager().full_report();
     let told = |id: AllocId| report.statuses.iter().map(|s| s.open::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
@@ -226,7 +226,7 @@ async fn lost_ledger(lose: fn(&std::path::Path) -> std::io::Result<()>) {
     node.running(b.id).await;
     node.detach().await;
     lose(&node.dir.path().join("ledger.redb")).unwrap();
-    // And nothing at all is known of the other one.
+    // The second allocation also loses its fallback file.
     fs::remove_file(node.allocs_dir().join(b.id.to_string()).join(ALLOC_FILE)).unwrap();
     node.start().await;
     assert_eq!(node.running(a.id).await.pid, pid);
@@ -248,7 +248,7 @@ async fn a_stop_the_agent_did_not_get_to_is_done_after_its_restart() {
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
     node.detach().await;
-    // The set without it became durable, and the agent died before it acted.
+    // The set without the allocation became durable, but the agent died before acting on it.
     let env = test_env();
     let sealer = Sealer::from_file(&node.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
     let (writer, _) = ledger::open(node.dir.path(), &sealer, &env).unwrap();
@@ -266,7 +266,7 @@ async fn a_stop_the_agent_did_not_get_to_is_done_after_its_restart() {
 async fn a_crash_loop_is_named_and_a_failed_start_told() {
     let node = Node::new().await;
     let mut looping = spec(&["a"]);
-    looping.restart.delay = Span(0); // the smallest pauses there are
+    looping.restart.delay = Span(0); // the minimum backoff
     let a = desired(1, &looping);
     node.accept(1, vec![a.clone()]).await;
     for restarts in 0..4 {
@@ -345,7 +345,7 @@ async fn what_cleans_up_runs_once_after_the_last_run_and_the_end_is_told_after_i
     assert_eq!((told.reason.as_ref().map(Reason::root), told.started_at), (Some(&Reason::StopRequested), None));
     let begun = |mock: &Mock| mock.starts() == 3 && mock.alive() == 1;
     node.see("it has begun", begun).await;
-    // The next agent takes it for what it is.
+    // The next agent recognizes the run as the hook.
     node.restart().await;
     node.until(a.id, "cleaning up", cleans).await;
     assert!(begun(&node.mock) && node.mock.exit(a.id, 9));
@@ -367,14 +367,14 @@ async fn a_job_is_cleaned_up_after_however_it_ended_also_while_no_agent_was_ther
     node.mock.exit(a.id, 3);
     node.start().await;
     node.until(a.id, "cleaning up", |s| matches!(s.reason, Some(Reason::AfterStopRuns { .. }))).await;
-    // To stop it now changes nothing, and neither does that it ends well.
+    // Neither a stop request nor the hook's success changes the job's result.
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
     node.see("it has begun", |mock| mock.starts() == 2 && mock.exit(a.id, 0)).await;
     let failed = node.until(a.id, "failed", |s| s.phase.is_terminal()).await;
     assert!(matches!(&failed.reason, Some(Reason::Exited { exit }) if exit.code == Some(3)), "{failed:?}");
     assert_eq!(failed.phase, Phase::Failed);
 
-    // One that never ran left nothing.
+    // The hook does not run for an allocation that never ran.
     let b = desired(2, &cleans_up(spec::Kind::Job));
     node.mock.fail_next(StartError::step("start it", "no"));
     node.accept(3, vec![b.clone()]).await;
@@ -395,7 +395,7 @@ async fn an_ended_copy_stays_ended_over_a_restart_of_the_agent() {
     assert_eq!(node.mock.starts(), 1);
 }
 
-/// One that nobody wants any more: it is answered at once.
+/// Builds a backup request that is already cancelled, so that it is answered immediately.
 fn called_off(task: Errand) -> Order {
     Order {
         id: RunId(uuid::Uuid::from_u128(7)),

@@ -1,7 +1,7 @@
-//! Holds the allocations of this node: takes desired sets, owns a worker for each allocation, answers for them.
+//! The allocation manager: accepts desired sets, runs one worker per allocation, and serves requests about them.
 //!
-//! `accept` writes the set to the ledger, then reconciles; a worker that ends wakes the reconcile loop. Nothing
-//! here waits for a server: after a start the ledger's set is worked on as if it had just come.
+//! `accept` writes the set to the ledger and then reconciles. A worker that exits wakes the reconcile loop. Nothing
+//! waits for a server: at startup, the ledger's set is processed as if it had just arrived.
 
 pub mod reconcile;
 pub mod reports;
@@ -46,20 +46,20 @@ use crate::metrics::rates::Reading;
 use crate::volumes;
 use crate::workloads::{Boxed, LogError, OlderGeneration, Workloads};
 
-/// Name of the sealed copy of a desired allocation in its directory; with it a lost ledger can be rebuilt.
+/// File name of the encrypted copy of a desired allocation in its directory, from which a lost ledger can be rebuilt.
 pub(crate) const ALLOC_FILE: &str = "alloc";
-/// The reconcile loop also runs without a signal this often: a lost one costs only time.
+/// Interval of the periodic reconcile pass, so that a missed wakeup only causes a delay.
 const RECONCILE_EVERY: Duration = Duration::from_secs(30);
 
-/// How often those who wait for a backup hear that it goes on.
+/// Interval at which backup progress is resent as a keepalive.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
-/// How far the descent of a process is followed.
+/// Maximum number of ancestors followed from a process.
 const ANCESTORS_MAX: usize = 32;
 
-/// An allocation this node holds.
+/// Handle to the worker of an allocation that this node holds.
 struct Handle {
     alloc: Arc<DesiredAlloc>,
-    /// What is wanted of it now.
+    /// Sends in-place updates of the desired allocation to the worker.
     update: watch::Sender<Arc<DesiredAlloc>>,
     stop: CancellationToken,
     ended: Arc<AtomicBool>,
@@ -75,30 +75,30 @@ struct Wanted {
 struct Inner {
     wanted: Wanted,
     held: BTreeMap<AllocId, Handle>,
-    /// Runs found at the start of which nothing else is known; judged when the first set comes.
+    /// Runs recovered at startup with no other record. The first desired set decides whether they are killed.
     orphans: BTreeMap<AllocId, Arc<dyn Run>>,
-    /// Records of an earlier agent, taken by the worker of each.
+    /// Ledger records from the previous agent. Each is handed to its allocation's worker.
     records: BTreeMap<AllocId, AllocRecord>,
 }
 
-/// Runs the workloads of this node. One for each data directory.
+/// Runs the workloads of this node. There is one per data directory.
 pub struct Manager {
     ctx: Arc<Context>,
-    /// By the name specs use.
+    /// Drivers by the name used in specs.
     drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
     sealer: Sealer,
     facts: watch::Sender<NodeFacts>,
-    /// What was last told of them.
+    /// The facts last sent to the control plane.
     facts_told: Mutex<Option<NodeFacts>>,
     inner: Mutex<Inner>,
-    /// Sets are taken one after the other, in the order they came.
+    /// Serializes desired sets in order of arrival.
     accepting: tokio::sync::Mutex<()>,
-    /// Places of those who are inside copies.
+    /// Limits concurrent attach sessions.
     attached: Semaphore,
 }
 
 impl Manager {
-    /// Takes up what the ledger and the run directories say, and starts to work.
+    /// Recovers the state from the ledger and the run directories, and starts reconciling.
     pub async fn start(
         ctx: Arc<Context>,
         drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
@@ -126,7 +126,7 @@ impl Manager {
             let inner = manager.lock();
             inner.wanted.allocs.keys().chain(inner.held.keys()).chain(inner.orphans.keys()).copied().collect::<BTreeSet<_>>()
         };
-        // Before anything is started, so that nothing new is taken for a leak.
+        // Sweep before starting anything, so that a new run is not mistaken for a leak.
         for driver in manager.drivers.values() {
             driver.sweep(keep.clone()).await;
         }
@@ -143,7 +143,7 @@ impl Manager {
         manager
     }
 
-    /// Something about the node is otherwise than before.
+    /// Updates the node's facts.
     pub fn set_facts(&self, facts: NodeFacts) {
         self.ctx.files.set_node(&facts);
         self.facts.send_if_modified(|now| {
@@ -169,10 +169,11 @@ impl Manager {
         }
     }
 
-    /// One pass from whole states. Quick: everything that takes time is a worker's.
+    /// Runs one reconcile pass over the full desired and held state. Fast, because workers do everything that takes
+    /// time.
     fn reconcile(&self) {
         if self.ctx.detach.is_cancelled() || self.ctx.leave.is_cancelled() {
-            return; // the agent ends: nothing new is begun
+            return; // the agent is shutting down; start nothing new
         }
         let mut inner = self.lock();
         let desired = inner.wanted.allocs.iter().map(|(&id, a)| (id, a.run)).collect();
@@ -218,7 +219,7 @@ impl Manager {
         }
     }
 
-    /// Begins to hold an allocation.
+    /// Starts the worker for an allocation.
     fn take(&self, inner: &mut Inner, alloc: Arc<DesiredAlloc>, run: bool) {
         let (stop, ended) = (CancellationToken::new(), Arc::new(AtomicBool::new(false)));
         if !run {
@@ -227,7 +228,7 @@ impl Manager {
         let (update, updates) = watch::channel(Arc::clone(&alloc));
         let handle = Handle { alloc: Arc::clone(&alloc), update, stop: stop.clone(), ended: Arc::clone(&ended) };
         inner.held.insert(alloc.id, handle);
-        inner.orphans.remove(&alloc.id); // its worker finds the run itself
+        inner.orphans.remove(&alloc.id); // the worker recovers the run itself
         let record = inner.records.remove(&alloc.id);
         let refusal = match alloc.spec() {
             Ok(spec) => match self.drivers.get(driver_name(&spec.driver)) {
@@ -260,7 +261,7 @@ impl Manager {
         self.ctx.reports.publish(&mut status);
     }
 
-    /// Writes the sealed copy a lost ledger is rebuilt from. Not flushed: it is a second line.
+    /// Writes the encrypted copy from which a lost ledger is rebuilt. Not synced, since it is only a fallback.
     fn keep_copy(&self, alloc: &DesiredAlloc, anew: bool) {
         let dir = alloc_dir(&self.ctx.allocs_dir, alloc.id);
         let path = dir.join(ALLOC_FILE);
@@ -274,7 +275,7 @@ impl Manager {
         }
     }
 
-    /// Runs nobody wants, once a set says so.
+    /// Kills recovered runs that are not in the desired set.
     fn judge_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
         for (id, run) in orphans {
             tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that no set names");
@@ -310,7 +311,7 @@ impl Manager {
             let remove: Vec<AllocId> = inner.wanted.allocs.keys().filter(|id| !next.contains_key(id)).copied().collect();
             (put, remove, next)
         };
-        // If the disk refuses, that has been logged; the workloads are run all the same.
+        // A write failure has been logged, and the workloads run regardless.
         self.ctx.ledger.accept(generation, put, remove).await;
         failpoint::hit("agent.accepted");
         let orphans = {
@@ -333,10 +334,10 @@ impl Manager {
         Ok(())
     }
 
-    /// The copy that a process belongs to. Blocking but short.
+    /// Returns the allocation that a process belongs to. Blocks briefly.
     pub fn owner_of(&self, pid: u32) -> Option<Arc<DesiredAlloc>> {
         let held: Vec<_> = self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect();
-        // Without control groups only its descent tells.
+        // Without cgroups, only ancestry identifies the owner.
         let above = ancestors(pid);
         held.into_iter().find(|alloc| {
             let run = self.ctx.live.get(alloc.id);
@@ -354,7 +355,8 @@ impl Manager {
         }
         let of_workload: Vec<Arc<DesiredAlloc>> =
             self.lock().held.values().filter(|handle| handle.alloc.key == order.workload).map(|handle| Arc::clone(&handle.alloc)).collect();
-        // What is just taken up, or started, would write all through a backup, as nobody had it stand still. Who wants one asks again.
+        // An allocation that is still being recovered or started would not be frozen and would write during the backup.
+        // The requester retries.
         let is_coming = |alloc: &Arc<DesiredAlloc>| {
             let status = self.ctx.reports.status(alloc.id);
             alloc.run && status.is_none_or(|status| status.phase == Phase::Starting)
@@ -374,7 +376,7 @@ impl Manager {
             if out.send(line).await.is_err() || over {
                 return;
             }
-            // A command in a copy may take its time and say nothing.
+            // A hook command in the workload may run long without any progress, so repeat the last update.
             tokio::select! {
                 changed = told.changed() => if changed.is_err() {
                     return;
@@ -433,7 +435,7 @@ impl Workloads for Manager {
         let mut facts = self.facts.subscribe();
         let told = || self.facts_told.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
-            // An error cannot be: the sender is in `self`.
+            // Cannot fail: `self` owns the sender.
             let _ = facts.wait_for(|now| told().is_none_or(|told| told != *now)).await;
         })
     }
@@ -480,7 +482,7 @@ impl Workloads for Manager {
                 let results = CheckResults { items: self.ctx.checks.of(alloc) };
                 let bytes = serde_json::to_vec(&results).unwrap_or_default();
                 for piece in bytes.chunks(PIECE_MAX) {
-                    let _ = pieces.to_client.send(Piece { channel: channel::OUTPUT, bytes: piece.to_vec() }).await; // who asked has left
+                    let _ = pieces.to_client.send(Piece { channel: channel::OUTPUT, bytes: piece.to_vec() }).await; // the requester may be gone
                 }
                 return End::Code(0);
             }
@@ -507,7 +509,7 @@ impl Workloads for Manager {
         self.ctx.files.tell(&services.services);
         let files = Arc::clone(&self.ctx.files);
         self.ctx.spawn("services", async move {
-            let _ = tokio::task::spawn_blocking(move || files.keep()).await; // what fails in it is logged there
+            let _ = tokio::task::spawn_blocking(move || files.keep()).await; // errors are logged by `persist_services`
         });
     }
     fn build(&self, ask: build::Ask, out: mpsc::Sender<Word>) -> Boxed<'_, ()> {
@@ -526,7 +528,7 @@ impl Workloads for Manager {
     }
 }
 
-/// A process and those it comes from, nearest first.
+/// Returns a process and its ancestors, nearest first.
 fn ancestors(pid: u32) -> Vec<u32> {
     let parent = |pid: &u32| {
         let stat = procfs::process::Process::new(i32::try_from(*pid).ok()?).and_then(|process| process.stat()).ok()?;
@@ -542,7 +544,7 @@ fn driver_name(driver: &spec::Driver) -> &'static str {
     }
 }
 
-/// A directory a workload's user may pass through but not list.
+/// Creates a directory that workload users can traverse but not list.
 pub(crate) fn make_dir(path: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     match fs::DirBuilder::new().mode(0o711).create(path) {

@@ -1,32 +1,33 @@
-//! From what is wanted and what is held to what is to be done. Pure.
+//! Pure diff between the desired and the held allocations.
 
 use std::collections::BTreeMap;
 
 use optimus_common::AllocId;
 
-/// What of a held allocation matters here.
+/// The state of a held allocation that matters for reconciliation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldState {
-    /// It was asked to stop.
+    /// A stop was requested.
     pub stopping: bool,
-    /// Its worker has ended: nothing of it runs.
+    /// The worker has exited and nothing is running.
     pub ended: bool,
 }
 
+/// One action of a reconcile pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Hold it; `run`: start it, else only stop what may still run of it.
+    /// Start a worker. If `run` is false, it only stops whatever may still be running.
     Take {
         alloc: AllocId,
         run: bool,
     },
     Stop(AllocId),
-    /// Drop its records and tell the server that it is gone.
+    /// Drop the allocation's records and report it as gone.
     Forget(AllocId),
 }
 
-/// `desired`: whether each wanted allocation should run. An allocation that has ended stays so: to run again, the
-/// control plane makes a new one.
+/// Returns the steps that bring `held` in line with `desired`, which says whether each allocation should run. An ended
+/// allocation stays ended; the control plane creates a new one to run again.
 pub fn diff(desired: &BTreeMap<AllocId, bool>, held: &BTreeMap<AllocId, HeldState>) -> Vec<Step> {
     let release = held.iter().filter_map(|(&id, state)| match (desired.get(&id), state) {
         (None, HeldState { ended: true, .. }) => Some(Step::Forget(id)),
@@ -34,7 +35,7 @@ pub fn diff(desired: &BTreeMap<AllocId, bool>, held: &BTreeMap<AllocId, HeldStat
         _ => None,
     });
     let take = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Take { alloc, run });
-    release.chain(take).collect() // stops first: they free what the new ones need
+    release.chain(take).collect() // stops first: they free resources for new allocations
 }
 
 #[cfg(test)]
@@ -64,7 +65,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is held, doing the steps (and letting stops end) leads to the desired set and then to rest.
+        /// From any held state, applying the steps and letting stops finish converges on the desired set.
         #[test]
         fn doing_the_steps_converges(
             desired in prop::collection::btree_map((0u8..12).prop_map(id), any::<bool>(), 0..12),

@@ -1,7 +1,7 @@
-//! What is still to be told to the control plane.
+//! Status updates waiting to be sent to the control plane.
 //!
-//! Workers publish the status of their allocation; only the latest of each waits, so what waits is bounded by the
-//! number of allocations however long no server is there.
+//! Workers publish the status of their allocation. Only the latest of each is kept, so the backlog is bounded by the
+//! number of allocations however long the servers are unreachable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use optimus_common::AllocId;
 use optimus_common::protocol::{ALLOCS_PER_NODE_MAX, AllocStatus, Blob, Report};
 use tokio::sync::Notify;
 
-/// Forgotten allocations that are told again in a full report; the oldest are dropped.
+/// Maximum number of removed allocations repeated in a full report. The oldest are dropped.
 const GONE_MAX: usize = ALLOCS_PER_NODE_MAX;
 
 #[derive(Default)]
@@ -22,17 +22,17 @@ struct Inner {
     gone_untold: Vec<AllocId>,
 }
 
-/// The latest status of every allocation, and which of them the server has not been told.
+/// The latest status of every allocation, and which changes are still unreported.
 #[derive(Default)]
 pub struct Reports {
     inner: Mutex<Inner>,
     wake: Notify,
-    /// High part of the next status number.
+    /// High part of status sequence numbers.
     epoch: u64,
 }
 
 impl Reports {
-    /// `epoch` is larger than that of every agent before on this node.
+    /// `epoch` must be higher than that of every previous agent on this node.
     pub fn new(epoch: u64) -> Self {
         Reports { epoch, ..Reports::default() }
     }
@@ -40,15 +40,15 @@ impl Reports {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes a status if it differs from the last one, and gives it its number. True if it did.
+    /// Publishes a status if it differs from the last one, and assigns its sequence number. Returns whether it changed.
     pub fn publish(&self, status: &mut AllocStatus) -> bool {
         let mut inner = self.lock();
         let before = inner.statuses.get(&status.id);
         if before.is_some_and(|b| AllocStatus { seq: status.seq, ..b.clone() } == *status) {
             return false;
         }
-        // Numbers of this agent start above all of the last one's: epochs are milliseconds, and none sees 4096 changes
-        // of one status in each. They stay below 2^53, what a JSON reader can hold, until 2039.
+        // Sequence numbers start above all those of the previous agent: epochs are milliseconds, and no status changes
+        // 4096 times per millisecond. They stay below 2^53, the limit for JSON readers, until 2039.
         let floor = self.epoch << 12;
         status.seq = before.map_or(floor, |b| b.seq + 1).max(floor);
         inner.changed.insert(status.id);
@@ -62,7 +62,7 @@ impl Reports {
         self.lock().statuses.get(&alloc).cloned()
     }
 
-    /// The allocation is stopped, cleaned up and no longer wanted.
+    /// Marks an allocation as gone: stopped, cleaned up and no longer desired.
     pub fn forget(&self, alloc: AllocId) {
         let mut inner = self.lock();
         inner.statuses.remove(&alloc);
@@ -78,11 +78,12 @@ impl Reports {
         self.wake.notify_one();
     }
 
-    /// The generation all work is for; a change of it is worth a report.
+    /// Sets the generation of the desired set that reports refer to.
     pub fn set_generation(&self, generation: u64) {
         self.lock().generation = generation;
     }
 
+    /// Returns a report of all statuses and clears the pending changes.
     pub fn full(&self) -> Report {
         let mut inner = self.lock();
         inner.changed.clear();
@@ -94,7 +95,7 @@ impl Reports {
         }
     }
 
-    /// Waits for a change. Cancel-safe: nothing is taken before it is returned.
+    /// Waits for changes and returns them. Cancel-safe.
     pub async fn next(&self) -> Report {
         loop {
             let woken = self.wake.notified();

@@ -1,7 +1,7 @@
-//! After a start: what does still run that the ledger does not name?
+//! Finds runs at startup that the ledger does not list.
 //!
-//! A run without a wanted allocation is either to be stopped (the set that dropped it was written, and the agent died
-//! before it acted) or, when the ledger was lost, to be kept until a server says what is wanted.
+//! Such a run is normally stopped: the set that dropped it was written, but the agent died before acting on it. If the
+//! ledger was lost, the run is kept until a server sends a desired set.
 
 use std::fs;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::alloc::worker::alloc_dir;
 use crate::driver::{Recovered, Run};
 use crate::ledger::KIND_DESIRED;
 
-/// Directories that are looked through at a start; there are never near so many.
+/// Maximum number of directories examined at startup. Far more than ever exist.
 const DIRS_MAX: usize = 100_000;
 
 impl Manager {
-    /// Looks for live runs that no wanted allocation accounts for.
+    /// Recovers live runs that are not in the ledger's desired set.
     pub(super) async fn restore(&self, rebuilt: bool) {
         for id in self.unaccounted() {
             let Some(run) = self.find_alive(id).await else { continue };
@@ -27,7 +27,7 @@ impl Manager {
                     tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run the ledger does not name");
                     let mut inner = self.lock();
                     if rebuilt {
-                        // Wanted until a server says otherwise.
+                        // Treat it as desired until a server says otherwise.
                         inner.wanted.allocs.insert(id, Arc::new(alloc));
                     } else {
                         self.take(&mut inner, Arc::new(alloc), false);

@@ -1,22 +1,22 @@
-//! Numbers of a few bits each, and the code for values of three significant digits.
+//! Bit-level reading and writing, and the encoding of values with three significant digits.
 
 use std::fmt;
 
-/// A value with three significant digits as a number that grows with it: equal steps are equal ratios, within a
-/// factor of ten. Zero stands for "no value".
+/// A value rounded to three significant digits and encoded in order. Equal steps are equal ratios, within a factor of
+/// ten. Zero means "no value".
 ///
-/// Values below 1000 are exact; above, the error is at most 0.5 %.
+/// Values below 1000 are exact. Above that, the error is at most 0.5%.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Code(pub u16);
 
-/// Codes below this one (less one) are the value itself.
+/// Values below this are encoded exactly, as the value plus one.
 const EXACT: u64 = 1000;
-/// Codes of a power of ten: 100 to 999.
+/// Number of codes per power of ten: mantissas 100 to 999.
 const DECADE: u64 = 900;
 
 impl Code {
     pub const NONE: Code = Code(0);
-    /// The largest there is.
+    /// The largest code.
     pub const MAX: Code = Code((1 + EXACT + 17 * DECADE) as u16);
 
     pub fn of(value: u64) -> Code {
@@ -50,7 +50,7 @@ impl fmt::Debug for Code {
     }
 }
 
-/// Small numbers are short: 0, -1, 1, -2 ... become 0, 1, 2, 3 ...
+/// Zigzag encoding keeps small magnitudes short: 0, -1, 1, -2 ... become 0, 1, 2, 3 ...
 pub fn zigzag(n: i32) -> u32 {
     ((n << 1) ^ (n >> 31)) as u32
 }
@@ -58,7 +58,7 @@ pub fn unzigzag(n: u32) -> i32 {
     ((n >> 1) as i32) ^ -((n & 1) as i32)
 }
 
-/// Bits, first the highest of each byte.
+/// Writes bits, most significant first within each byte.
 #[derive(Debug, Default)]
 pub struct Writer {
     bytes: Vec<u8>,
@@ -68,7 +68,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// The low `bits` (at most 32) of `value`.
+    /// Writes the low `bits` (at most 32) of `value`.
     pub fn put(&mut self, value: u32, bits: u32) {
         let mask = (1u64 << bits) - 1;
         self.pending = (self.pending << bits) | (u64::from(value) & mask);
@@ -79,7 +79,7 @@ impl Writer {
         }
     }
 
-    /// The rest of the last byte is zero.
+    /// Returns the bytes, with the last one padded with zeros.
     pub fn finish(mut self) -> Vec<u8> {
         if self.count > 0 {
             self.put(0, 8 - self.count);
@@ -88,10 +88,11 @@ impl Writer {
     }
 }
 
-/// The bytes ended in the middle of a number, or a number makes no sense.
+/// The input ended in the middle of a number, or a number is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;
 
+/// Reads the bits that [`BitWriter`] wrote.
 #[derive(Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -115,14 +116,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Numbers that share one parameter: the parameter follows how far they spread.
+/// Number of values per block. Each block has its own Rice parameter, fitted to its values.
 const BLOCK: usize = 32;
-/// Parameter of a block of zeros.
+/// Parameter that marks a block of zeros.
 const ALL_ZERO: u32 = 15;
-/// Longest run of ones; a number beyond is written as it is.
+/// Maximum length of the unary prefix. Larger numbers are written verbatim.
 const UNARY_MAX: u32 = 16;
 
-/// Rice code (Rice and Plaunt, 1971) of zigzag numbers below 2^18, a parameter of four bits a block.
+/// Writes zigzag numbers below 2^18 in Rice code (Rice and Plaunt, 1971), with a four-bit parameter per block.
 pub fn put_signed(out: &mut Writer, numbers: &[i32]) {
     for block in numbers.chunks(BLOCK) {
         let unsigned: Vec<u32> = block.iter().map(|n| zigzag(*n)).collect();
@@ -146,10 +147,10 @@ pub fn put_signed(out: &mut Writer, numbers: &[i32]) {
     }
 }
 
-/// Bits of a number written as it is.
+/// Width in bits of a verbatim number.
 const RAW: u32 = 32;
 
-/// Reads back `count` numbers of [`put_signed`].
+/// Reads `count` numbers written by [`put_signed`].
 pub fn take_signed(input: &mut Reader<'_>, count: usize) -> Result<Vec<i32>, Malformed> {
     let mut numbers = Vec::with_capacity(count);
     while numbers.len() < count {

@@ -1,12 +1,12 @@
-//! Some minutes of one subject's rows, a column a metric, in few bytes.
+//! Compact columnar encoding of a few minutes of one subject's rows, with one column per metric.
 //!
 //! ```text
-//!   version u8 | rows u16 | columns u8 | first time u64 (ms) | id u8, a column | bits | crc32
-//!   bits: second differences of the times (in tenths of a second), then of each column the first code and the differences
+//!   version u8 | rows u16 | columns u8 | first time u64 (ms) | id u8 per column | bits | crc32
+//!   bits: second differences of the times (in tenths of a second), then for each column the first code and the differences
 //! ```
 //!
-//! Numbers that hardly change cost a bit or two, those that do not change nothing (see [`super::bits`]). The idea is
-//! that of Gorilla (Pelkonen et al., VLDB 2015), with codes in place of floats and Rice's code in place of fixed windows.
+//! Slowly changing values cost a bit or two, and constant ones almost nothing (see [`super::bits`]). The design follows
+//! Gorilla (Pelkonen et al., VLDB 2015), with codes instead of floats and Rice coding instead of fixed windows.
 
 use optimus_common::Timestamp;
 
@@ -14,13 +14,13 @@ use super::Metric;
 use super::bits::{Code, Malformed, Reader, Writer, put_signed, take_signed};
 
 const VERSION: u8 = 1;
-/// Most rows of a chunk: five minutes at a second each.
+/// Maximum rows per chunk: five minutes at one row per second.
 pub const ROWS_MAX: usize = 300;
-/// Times are kept to a tenth of a second.
+/// Timestamp resolution.
 const TICK_MS: u64 = 100;
 const HEAD: usize = 12;
 
-/// All figures of one subject at one time; [`Code::NONE`] where there is none.
+/// All metrics of one subject at one time, with [`Code::NONE`] for missing values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     pub at: Timestamp,
@@ -46,7 +46,7 @@ fn place(metric: Metric) -> Option<usize> {
     Metric::ALL.iter().position(|m| *m == metric)
 }
 
-/// Why bytes are no chunk.
+/// Failure to decode a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkError {
     #[error("chunk of version {0}, this build reads {VERSION}")]
@@ -65,7 +65,7 @@ impl From<Malformed> for ChunkError {
     }
 }
 
-/// Encodes rows in the order of their times, at most [`ROWS_MAX`]; more are not looked at.
+/// Encodes rows, which must be in time order. Rows beyond [`ROWS_MAX`] are ignored.
 pub fn seal(rows: &[Row]) -> Vec<u8> {
     let rows = &rows[..rows.len().min(ROWS_MAX)];
     let columns: Vec<usize> = (0..Metric::ALL.len()).filter(|c| rows.iter().any(|r| r.codes[*c] != Code::NONE)).collect();
@@ -90,12 +90,12 @@ pub fn seal(rows: &[Row]) -> Vec<u8> {
     out
 }
 
-/// A step of more than years is none of ours.
+/// Clamps a time step to the encodable range. Real steps are never years long.
 fn clamp(n: i64) -> i32 {
     n.clamp(i64::from(i32::MIN / 2), i64::from(i32::MAX / 2)) as i32
 }
 
-/// Decodes what [`seal`] made. Metrics this build does not know are left out.
+/// Decodes the output of [`encode`]. Metrics that this build does not know are skipped.
 pub fn open(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     let Some((body, sum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEAD) else {
         return Err(ChunkError::Short(bytes.len()));
@@ -164,7 +164,7 @@ mod tests {
         (0..count).map(row).collect()
     }
 
-    /// A web process at work: noise in CPU, memory and traffic, rest elsewhere.
+    /// Simulates a busy web process: noisy CPU, memory and traffic, with the other metrics idle.
     fn busy(n: usize, metric: Metric) -> Option<u64> {
         let noise = |share: u64| blake3_noise(n as u64, metric as u64) % (share + 1);
         Some(match metric {

@@ -1,7 +1,7 @@
-//! The thread that samples: every second it reads the host and every watched copy, and keeps the history.
+//! The collector thread: samples the host and every watched allocation each second, and maintains the history.
 //!
-//! Reading some files of `/proc` and of cgroups takes microseconds and never waits for a disk, but the history does; on
-//! a thread of its own nothing else notices. Everything is asked of it by message; it answers queries between samples.
+//! Reading `/proc` and cgroup files takes microseconds and never waits for a disk, but the history does, so a dedicated
+//! thread isolates that latency. It is controlled by messages and answers queries between samples.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,16 +20,16 @@ use super::history::{History, HistoryConfig, Query, QueryError, Subject};
 use super::host::HostSampler;
 use super::rates::{self, Reading};
 
-/// Time between samples unless the operator says otherwise.
+/// Default sampling interval.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// Samples between two saves of the history.
+/// Number of samples between saves of the history.
 const SAVE_EVERY: u64 = 60;
-/// Samples between two counts of open files, which cost a call a process.
+/// Number of samples between counts of open files, which cost one system call per process.
 const FDS_EVERY: u64 = 10;
-/// Orders that wait; beyond, whoever asks is told that the collector is behind.
+/// Capacity of the command queue. When it is full, callers are told that the collector is behind.
 const ORDERS_MAX: usize = 1024;
 
-/// Answer of a query: for each metric asked for, a point a step.
+/// Result of a history query: for each requested metric, one point per step.
 pub type Answer = Result<Vec<Vec<Option<Point>>>, QueryError>;
 
 enum Order {
@@ -39,7 +39,7 @@ enum Order {
     End,
 }
 
-/// The collector is gone or behind.
+/// The collector has stopped or is overloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("metrics are not to be had now: the collector is behind or has ended")]
 pub struct Unavailable;
@@ -47,7 +47,7 @@ pub struct Unavailable;
 /// The newest reading of each subject.
 type Latest = BTreeMap<Subject, Reading>;
 
-/// Handle of the thread. Dropping it ends the thread after its current sample.
+/// Handle to the collector thread. Dropping it stops the thread after the current sample.
 pub struct Collector {
     orders: SyncSender<Order>,
     latest: Arc<Mutex<Latest>>,
@@ -55,7 +55,7 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Starts sampling. The directory of the history's parent counts as the host's disk.
+    /// Starts sampling. The file system of the history directory's parent is reported as the host's disk.
     pub fn start(config: HistoryConfig, every: Duration, clock: Arc<dyn Clock>) -> io::Result<Collector> {
         let (orders, inbox) = mpsc::sync_channel(ORDERS_MAX);
         let latest = Arc::new(Mutex::new(Latest::new()));
@@ -76,12 +76,12 @@ impl Collector {
         Ok(Collector { orders, latest, thread: Mutex::new(Some(thread)) })
     }
 
-    /// From now on the copy is sampled, from the group of its newest run.
+    /// Starts sampling an allocation, from the cgroup of its newest run.
     pub fn watch(&self, alloc: AllocId, files: GroupFiles) {
         self.order(Order::Watch(alloc, Box::new(files)));
     }
 
-    /// It has ended. A copy whose group is gone is forgotten without being told.
+    /// Stops sampling an allocation. One whose cgroup has disappeared is dropped automatically.
     pub fn forget(&self, alloc: AllocId) {
         self.order(Order::Forget(alloc));
     }
@@ -113,7 +113,7 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        let _ = self.orders.send(Order::End); // its thread may have ended by itself
+        let _ = self.orders.send(Order::End); // the thread may already have exited
         let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|t| t.join().is_err()) {
             tracing::error!("the metrics collector panicked");
@@ -127,7 +127,7 @@ struct State {
     host: HostSampler,
     history: History,
     copies: BTreeMap<AllocId, Copy>,
-    /// The host's reading before this one.
+    /// The host's previous reading.
     before: Option<Reading>,
     latest: Arc<Mutex<Latest>>,
     buffer: Vec<u8>,
@@ -150,11 +150,11 @@ impl State {
                 }
                 Ok(Order::Forget(alloc)) => self.forget(alloc),
                 Ok(Order::Query(query, answer)) => {
-                    let _ = answer.send(self.history.query(&query)); // whoever asked may have gone
+                    let _ = answer.send(self.history.query(&query)); // the requester may be gone
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     self.sample();
-                    // A sample that came late (the host slept) is not made up for.
+                    // Do not catch up on missed samples, for example after a suspend.
                     due = (due + self.every).max(self.clock.monotonic());
                 }
                 Ok(Order::End) | Err(RecvTimeoutError::Disconnected) => break,
@@ -175,7 +175,7 @@ impl State {
             let read = match copy.sampler.read(&mut self.buffer) {
                 Ok(read) => read,
                 Err(_) => {
-                    gone.push(*id); // its group has been removed
+                    gone.push(*id); // its cgroup has been removed
                     continue;
                 }
             };
@@ -241,7 +241,7 @@ mod tests {
         let has = |subject| move |c: &Collector| c.latest().into_iter().find(|(s, _)| *s == subject).map(|(_, r)| r);
         let first = wait_for("a reading", || has(Subject::Alloc(alloc))(&collector));
         assert_eq!(first.figures.cpu_usec, Some(1000));
-        // In place: a file that is empty for a moment would be taken for a group that is gone.
+        // Overwrite in place: a briefly empty file would look like a removed cgroup.
         std::fs::OpenOptions::new().write(true).open(&cpu).unwrap().write_all(b"2000000\n").unwrap();
         wait_for("the next", || has(Subject::Alloc(alloc))(&collector).filter(|r| r.figures.cpu_usec == Some(2000)));
         assert!(has(Subject::Host)(&collector).is_some());

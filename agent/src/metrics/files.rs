@@ -1,23 +1,25 @@
-//! Files of the kernel, opened once and read again and again: opening is most of the price of a short read.
+//! Kernel files that are opened once and re-read, because opening is most of the cost of a short read.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Longest file read; `memory.stat` of a recent kernel has some 2 KB, `/proc/stat` of a host with many cores more.
+/// Maximum file size. `memory.stat` is about 2 KB on a recent kernel, and `/proc/stat` is larger on a host with many
+/// cores.
 const BYTES_MAX: usize = 256 << 10;
 
+/// An open `/proc` or cgroup file that can be read repeatedly.
 #[derive(Debug)]
 pub struct Kept(File);
 
 impl Kept {
-    /// Unset when this host has no such file.
+    /// Opens the file. Returns `None` if this host does not have it.
     pub fn open(path: &Path) -> Option<Kept> {
         File::open(path).ok().map(Kept)
     }
 
-    /// What it says now. `buffer` is scratch space that keeps its size from read to read.
+    /// Reads the current contents. `buffer` is scratch space that is reused between reads.
     pub fn read<'b>(&self, buffer: &'b mut Vec<u8>) -> io::Result<&'b str> {
         if buffer.len() < 4096 {
             buffer.resize(4096, 0);
@@ -30,7 +32,7 @@ impl Kept {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             }
-            // The kernel gives a short file whole: a read that left room was the last.
+            // The kernel returns a small file in one read, so a short read means EOF.
             if filled < buffer.len() {
                 break;
             }
@@ -48,12 +50,12 @@ impl Kept {
     }
 }
 
-/// The number behind a name in lines of `name number`.
+/// Returns the number for `name` in lines of `name number`.
 pub fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-/// Total time some process was held up: of a `*.pressure` file.
+/// Returns the total time in which some process was stalled, from a `*.pressure` file.
 pub fn some_total(text: &str) -> Option<u64> {
     let some = text.lines().find(|line| line.starts_with("some "))?;
     some.split(' ').find_map(|word| word.strip_prefix("total=")?.parse().ok())

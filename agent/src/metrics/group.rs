@@ -1,4 +1,4 @@
-//! What one control group uses.
+//! Samples the resource usage of one cgroup.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use optimus_common::Figures;
 
 use super::files::{Kept, field, some_total};
 
-/// Where a group's figures are; unset where this host has none.
+/// Paths of a cgroup's statistics files. `None` for those this host lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupFiles {
-    /// v1: nanoseconds in a file of their own; v2: in `cpu_stat`.
+    /// CPU time in nanoseconds, on v1 only. v2 reports it in `cpu_stat`.
     pub cpuacct: Option<PathBuf>,
     pub cpu_stat: Option<PathBuf>,
     pub memory: Option<PathBuf>,
@@ -25,7 +25,7 @@ pub struct GroupFiles {
     pub pressure_io: Option<PathBuf>,
 }
 
-/// Reads one group again and again. Fails once the group is gone.
+/// Repeatedly samples one cgroup. Fails once the cgroup is gone.
 #[derive(Debug)]
 pub struct GroupSampler {
     cpuacct: Option<Kept>,
@@ -57,7 +57,7 @@ impl GroupSampler {
         }
     }
 
-    /// Everything but the open files.
+    /// Reads all metrics except the number of open files.
     pub fn read(&self, buffer: &mut Vec<u8>) -> io::Result<Figures> {
         let mut figures = Figures::default();
         if let Some(file) = &self.cpu_stat {
@@ -89,23 +89,23 @@ impl GroupSampler {
             (figures.io_read, figures.io_write) = (Some(read), Some(write));
         }
         for (file, value) in self.pressure.iter().zip([&mut figures.pressure_cpu, &mut figures.pressure_memory, &mut figures.pressure_io]) {
-            // Pressure may be switched off at boot: the file is there and cannot be read.
+            // If pressure accounting was disabled at boot, the file exists but cannot be read.
             *value = file.as_ref().and_then(|f| some_total(f.read(buffer).ok()?));
         }
         Ok(figures)
     }
 
-    /// Open files of the group's processes, those of the first [`PROCESSES_COUNTED`]. Costs a call a process.
+    /// Counts the open files of the cgroup's first [`PROCESSES_COUNTED`] processes. Costs one system call per process.
     pub fn fds(&self, buffer: &mut Vec<u8>) -> Option<u64> {
         let text = self.procs.as_ref()?.read(buffer).ok()?;
         Some(text.lines().take(PROCESSES_COUNTED).filter_map(|pid| open_files(Path::new("/proc").join(pid).join("fd").as_path())).sum())
     }
 }
 
-/// Processes of one group whose open files are counted.
+/// Maximum number of processes per cgroup whose open files are counted.
 pub const PROCESSES_COUNTED: usize = 64;
 
-/// Since Linux 6.2 the size of the directory is the number of files; before, they are counted.
+/// Counts the entries of an fd directory. Since Linux 6.2, its size is that count.
 fn open_files(dir: &Path) -> Option<u64> {
     match std::fs::metadata(dir).ok()?.len() {
         0 => Some(std::fs::read_dir(dir).ok()?.count() as u64),

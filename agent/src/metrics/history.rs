@@ -1,8 +1,8 @@
-//! Rows of the last hours, on disk.
+//! On-disk history of the last hours of metrics.
 //!
-//! Rows gather in memory and become [chunks](super::chunk) in sled databases, one for each stretch of time: what is too
-//! old, or too much, goes a whole database at a time. What is not sealed yet is saved every minute all the same, so
-//! that an agent that is killed loses a minute. Blocking: it belongs to one thread.
+//! Rows are buffered in memory and stored as [chunks](super::chunk) in sled databases, one per time partition. Data
+//! beyond the age or size limit is dropped a whole database at a time. Incomplete chunks are also saved every minute,
+//! so a killed agent loses at most a minute. Blocking, and owned by one thread.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use super::Metric;
 use super::chunk::{self, ROWS_MAX, Row};
 use super::probed::{self, Damage, OpenError};
 
-/// What rows are about.
+/// The entity that metrics describe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
     Host,
@@ -37,19 +37,19 @@ impl Subject {
 #[derive(Debug, Clone)]
 pub struct HistoryConfig {
     pub dir: PathBuf,
-    /// How far back it reaches at least, room permitting.
+    /// Minimum retention period, if the size limit allows.
     pub keep: Span,
-    /// Most bytes on disk.
+    /// Maximum size on disk.
     pub bytes_max: Bytes,
 }
 
-/// Most subjects whose rows are gathered; rows of others are dropped and counted.
+/// Maximum number of subjects with buffered rows. Rows of further subjects are dropped and counted.
 pub const SUBJECTS_MAX: usize = 4096;
-/// Databases the time kept is cut into.
+/// Number of partitions that the retention period is divided into.
 const STRETCHES: u64 = 4;
-/// Page cache of all of them together.
+/// Total page cache of all databases.
 const CACHE: u64 = 4 << 20;
-/// What [`History::query`] is asked.
+/// Parameters of [`History::query`].
 #[derive(Debug, Clone)]
 pub struct Query {
     pub subject: Subject,
@@ -71,16 +71,17 @@ pub enum QueryError {
 
 pub struct History {
     config: HistoryConfig,
-    /// By the start of its stretch of time.
+    /// Databases by the start time of their partition.
     databases: BTreeMap<u64, sled::Db>,
     gathering: BTreeMap<Subject, Vec<Row>>,
     lost: u64,
-    /// The database that could not be opened since the last save: on a full disk it is not tried again for each subject.
+    /// The partition whose database failed to open since the last save. Avoids a retry for every subject on a full
+    /// disk.
     shut: Option<u64>,
 }
 
 impl History {
-    /// Opens what is there; a damaged database is moved aside.
+    /// Opens the existing databases. A damaged one is moved aside.
     pub fn open(config: HistoryConfig, now: Timestamp) -> io::Result<History> {
         fs::create_dir_all(&config.dir)?;
         let mut history = History { config, databases: BTreeMap::new(), gathering: BTreeMap::new(), lost: 0, shut: None };
@@ -89,13 +90,13 @@ impl History {
             starts.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
         }
         for start in starts {
-            let _ = history.database(start); // logged; one that cannot be opened is not read
+            let _ = history.database(start); // errors are logged, and the database is skipped
         }
         history.rotate(now);
         Ok(history)
     }
 
-    /// Rows that could not be kept so far.
+    /// Number of rows dropped so far.
     pub fn lost(&self) -> u64 {
         self.lost
     }
@@ -111,7 +112,7 @@ impl History {
             return;
         }
         let rows = self.gathering.entry(subject).or_default();
-        // A chunk begins anew where the clock went back: its rows are in order.
+        // Start a new chunk if the clock went backwards, since rows in a chunk must be in order.
         let back = rows.last().is_some_and(|last| row.at < last.at);
         let next = if rows.len() >= ROWS_MAX || back { Some(std::mem::take(rows)) } else { None };
         rows.push(row);
@@ -120,14 +121,14 @@ impl History {
         }
     }
 
-    /// The subject is gone: seals what was gathered.
+    /// Writes the buffered rows of a subject that is gone.
     pub fn close(&mut self, subject: Subject) {
         if let Some(rows) = self.gathering.remove(&subject) {
             self.write(subject, &rows);
         }
     }
 
-    /// Saves what is gathered, and drops what is too old or too much. Once a minute.
+    /// Saves the buffered rows and applies the retention limits. Called once a minute.
     pub fn save(&mut self, now: Timestamp) {
         self.shut = None;
         let gathering = std::mem::take(&mut self.gathering);
@@ -141,7 +142,7 @@ impl History {
             self.give_up(start, &damage);
         }
         for start in self.databases.keys() {
-            // What sled flushes to a file that grew is not safe before the file system has noted how long it is.
+            // Data that sled flushes to a grown file is not durable until the file system has recorded the new length.
             if let Err(error) = sync(&self.path(*start)) {
                 tracing::warn!(%error, "a power cut may take more than a minute of the metric history");
             }
@@ -149,7 +150,7 @@ impl History {
         self.rotate(now);
     }
 
-    /// The rows of a subject in steps: for each metric asked for, a point a step.
+    /// Aggregates a subject's rows by step. Returns one point per step for each requested metric.
     pub fn query(&mut self, query: &Query) -> Result<Vec<Vec<Option<Point>>>, QueryError> {
         if query.step.0 == 0 {
             return Err(QueryError::NoStep);
@@ -175,14 +176,14 @@ impl History {
         Ok(sums.iter().map(|series| series.iter().map(point).collect()).collect())
     }
 
-    /// All rows of a subject in a range, each once, from disk and from memory.
+    /// Returns a subject's rows in the range, from disk and memory, without duplicates.
     fn rows(&mut self, query: &Query) -> Vec<Row> {
-        // A chunk that began before the range may reach into it.
+        // A chunk that starts before the range may extend into it.
         let longest = Span(ROWS_MAX as u64 * 60_000);
         let (first, last) = (query.subject.key(query.from - longest), query.subject.key(query.to));
         let mut rows: Vec<Row> = Vec::new();
         let mut damaged = Vec::new();
-        // What is being gathered is on disk too, as of the last save.
+        // The buffered chunk is also on disk as of the last save, so skip that copy.
         let gathered = self.gathering.get(&query.subject);
         let gathered_from = gathered.and_then(|rows| rows.first()).map(|r| query.subject.key(r.at));
         for (start, db) in &self.databases {
@@ -257,7 +258,7 @@ impl History {
         }
     }
 
-    /// A database that turned out to be damaged; the next row makes an empty one.
+    /// Sets aside a database that turned out to be damaged. The next write creates an empty one.
     fn give_up(&mut self, start: u64, damage: &Damage) {
         self.databases.remove(&start);
         if let Err(error) = probed::set_aside(&self.path(start), damage) {
@@ -266,12 +267,12 @@ impl History {
         }
     }
 
-    /// Drops databases whose last row is older than what is kept, or, the oldest first, what is beyond the bytes allowed.
+    /// Drops databases that are past the retention period, and then the oldest ones until the size limit is met.
     fn rotate(&mut self, now: Timestamp) {
         let stretch = self.stretch();
         let over = |start: u64| Timestamp(start.saturating_add(stretch)) + self.config.keep < now;
         let mut drop: Vec<u64> = self.databases.keys().copied().filter(|start| over(*start)).collect();
-        // A clock that was ahead once leaves a future that never comes; two stretches are ordinary skew.
+        // Drop future partitions left by a clock that was ahead. Up to two partitions count as ordinary skew.
         drop.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * stretch)));
         let mut bytes = self.bytes().0;
         for (start, db) in &self.databases {
@@ -302,11 +303,11 @@ impl From<OpenError> for io::Error {
     }
 }
 
-/// Brings the files of a directory to the disk, and that they are there.
+/// Syncs the files of a directory, and their directory entries.
 fn sync(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         match fs::File::open(entry?.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // sled is done with it
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // sled has deleted it
             file => file?.sync_all()?,
         }
     }
@@ -372,7 +373,7 @@ mod tests {
         let points = cpu(&mut history, 0, 420, 1);
         let known = |from: usize, to: usize| points[from..to].iter().filter(|p| p.is_some()).count();
         assert_eq!((known(0, 351), known(351, 400), known(400, 420)), (351, 0, 20));
-        // Saved twice and more is one and the same.
+        // Saving repeatedly does not duplicate rows.
         history.save(START + Span::secs(420));
         history.save(START + Span::secs(421));
         assert_eq!(cpu(&mut history, 400, 420, 20), [Some(Point { mean: 409, max: 419 })]);

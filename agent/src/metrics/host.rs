@@ -1,4 +1,4 @@
-//! What the whole host uses.
+//! Samples the resource usage of the whole host.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::files::{Kept, some_total};
 /// Bytes of a sector in `/proc/diskstats`, whatever the device.
 const SECTOR: u64 = 512;
 
-/// Reads the host again and again.
+/// Repeatedly samples the host.
 #[derive(Debug)]
 pub struct HostSampler {
     stat: Option<Kept>,
@@ -38,7 +38,7 @@ impl HostSampler {
         }
     }
 
-    /// What can be read; a figure that cannot be read is left out.
+    /// Reads the host's metrics. Unreadable ones are omitted.
     pub fn read(&self, buffer: &mut Vec<u8>) -> Figures {
         let mut figures = Figures::default();
         if let Some(text) = text(&self.stat, buffer) {
@@ -47,7 +47,7 @@ impl HostSampler {
         if let Some(memory) = text(&self.memory, buffer).and_then(|t| procfs::Meminfo::from_read(t.as_bytes()).ok()) {
             figures.memory = Some(memory.mem_total.saturating_sub(memory.mem_free));
             let left = memory.mem_available.unwrap_or(memory.mem_free);
-            // So that "working" is what is not available.
+            // Chosen so that the working set equals total minus available memory.
             figures.inactive_file = Some(left.saturating_sub(memory.mem_free));
         }
         if let Some(load) = text(&self.load, buffer).and_then(|t| procfs::LoadAverage::from_read(t.as_bytes()).ok()) {
@@ -78,7 +78,7 @@ fn text<'b>(file: &Option<Kept>, buffer: &'b mut Vec<u8>) -> Option<&'b str> {
     read.inspect_err(|error| tracing::debug!(%error, "failed to read a file of /proc")).ok()
 }
 
-/// Time of all cores that was neither idle nor waited for a disk. The first line alone: the others are one a core.
+/// Returns the total CPU time, excluding idle and I/O wait. Only the first line is needed; the others are per core.
 fn busy_usec(text: &str) -> Option<u64> {
     let ticks: Vec<u64> = text.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().map_while(|n| n.parse().ok()).collect();
     let [user, nice, system, _idle, _waiting, irq, softirq, rest @ ..] = ticks.as_slice() else { return None };
@@ -87,7 +87,7 @@ fn busy_usec(text: &str) -> Option<u64> {
     Some(busy.saturating_mul(1_000_000 / procfs::ticks_per_second().max(1)))
 }
 
-/// Bytes received and sent by all interfaces but loopback and those that carry others' traffic once more.
+/// Returns the bytes received and sent, excluding loopback and virtual interfaces that would count traffic twice.
 fn net_totals(text: &str) -> (u64, u64) {
     let (mut receive, mut transmit) = (0u64, 0u64);
     for line in text.lines().skip(2) {
@@ -103,7 +103,7 @@ fn net_totals(text: &str) -> (u64, u64) {
     (receive, transmit)
 }
 
-/// Bytes read and written by whole disks: partitions, loops and memory disks would count twice.
+/// Returns the bytes read and written by whole disks. Partitions, loop devices and RAM disks would count twice.
 fn disk_totals(text: &str) -> (u64, u64) {
     let (mut read, mut write) = (0u64, 0u64);
     for line in text.lines() {
@@ -158,7 +158,7 @@ mod tests {
         loop {
             spin = spin.wrapping_add(1);
             if spin.is_multiple_of(100_000) && sampler.read(&mut buffer).cpu_usec > first.cpu_usec {
-                break; // a counter of ticks moves once a core has worked for one
+                break; // the counter advances after one tick of CPU time
             }
         }
     }

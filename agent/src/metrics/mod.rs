@@ -1,13 +1,13 @@
-//! What this host and its copies use: sampled every second from file handles that stay open, kept here for hours,
-//! sent to the control plane every few seconds.
+//! Resource metrics of the host and its allocations: sampled every second from open file handles, stored locally for
+//! hours, and sent to the control plane every few seconds.
 //!
 //! ```text
-//!   sampler ── Reading (totals as the kernel counts them) ──► rates ──► Row (a value a metric) ──► history (chunks in sled)
+//!   sampler ── Reading (totals as the kernel counts them) ──► rates ──► Row (one value per metric) ──► history (chunks in sled)
 //!                        └───────────────────────────────────────────► link: newest readings, as deltas
 //! ```
 //!
-//! A **row** holds all metrics of one subject (the host, or an allocation) at one time, each with three significant
-//! digits. Nothing here decides anything, and all of it may be lost: it says how things were, not how they should be.
+//! A **row** holds all metrics of one subject (the host or an allocation) at one time, each with three significant
+//! digits. Metrics drive no decisions and may be lost: they are observed state, not desired state.
 
 pub mod bits;
 pub mod chunk;

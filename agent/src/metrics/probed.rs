@@ -1,7 +1,7 @@
-//! Opening a sled database that may be damaged.
+//! Opens a sled database that may be damaged.
 //!
-//! sled 0.34 answers damage with an error, a panic or, at worst, by never coming back. It keeps only what may be lost, so
-//! all three end the same way: the database is moved aside for whoever wants to look, and an empty one takes its place.
+//! sled 0.34 reacts to damage with an error, a panic or a hang. It holds only disposable data, so all three are handled
+//! alike: the database is moved aside for inspection and replaced with an empty one.
 
 use std::fs;
 use std::io;
@@ -11,11 +11,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Longest time an open may take. One that hangs leaves its thread behind.
+/// Timeout for opening a database. An open that hangs leaks its thread.
 const OPEN_MAX: Duration = Duration::from_secs(10);
-/// Pause between two looks at a lock that another one holds.
+/// Interval for polling a lock held by another process or thread.
 const LOCK_LOOK: Duration = Duration::from_millis(10);
-/// What a damaged database is renamed to, beside it. One is kept of all that lie there.
+/// Name that a damaged database is renamed to, in the same directory. Only the latest is kept.
 const ASIDE: &str = "damaged";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum OpenError {
     Fresh { path: PathBuf, damage: Damage },
 }
 
-/// Opens or makes the database at `path`. Blocking.
+/// Opens or creates the database at `path`. Blocking.
 pub fn open(path: &Path, cache: u64) -> Result<sled::Db, OpenError> {
     wait_for_lock(path);
     match probe(path, cache) {
@@ -52,7 +52,7 @@ pub fn open(path: &Path, cache: u64) -> Result<sled::Db, OpenError> {
     }
 }
 
-/// Moves a database away that turned out to be damaged in use; it must not be open any more, or never be used again.
+/// Moves a damaged database aside. It must be closed, or never used again.
 pub fn set_aside(path: &Path, damage: &Damage) -> Result<(), OpenError> {
     let aside = path.with_file_name(ASIDE);
     tracing::warn!(path = %path.display(), aside = %aside.display(), %damage, "a database is damaged: starting an empty one");
@@ -63,7 +63,7 @@ pub fn set_aside(path: &Path, damage: &Damage) -> Result<(), OpenError> {
     moved.map_err(|source| OpenError::Aside { to: aside, source })
 }
 
-/// Runs a call into sled; a panic in it is damage too.
+/// Runs a sled call, and treats a panic as damage.
 pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
@@ -75,15 +75,15 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
     }
 }
 
-/// The lock outlives who had the database open: sled's threads end later, and so may a child between its fork and its exec. sled tells of
-/// that as it does of damage.
+/// Waits for the database's file lock, which can outlive its owner: sled's threads exit late, and a child holds it
+/// between fork and exec. sled reports a held lock in the same way as damage.
 fn wait_for_lock(path: &Path) {
     let Ok(file) = fs::File::open(path.join("db")) else { return };
     let end = Instant::now() + OPEN_MAX;
     while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < end {
         thread::sleep(LOCK_LOOK);
     }
-    let _ = file.unlock(); // not left to its closing, for the same reason
+    let _ = file.unlock(); // unlock explicitly, since a forked child may keep the file open
 }
 
 fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
@@ -91,19 +91,19 @@ fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
         .path(path)
         .mode(sled::Mode::LowSpace)
         .cache_capacity(cache)
-        // What the last seconds held may be lost: flushing costs more than it is worth.
+        // Losing the last few seconds is acceptable, and cheaper than frequent flushes.
         .flush_every_ms(Some(10_000));
     let (done, answer) = mpsc::sync_channel(1);
     let opening = move || {
         let opened = guarded(|| {
             let db = config.open()?;
-            // Damage of a page shows when it is read.
+            // A damaged page is only detected when it is read.
             for item in db.iter() {
                 item?;
             }
             Ok(db)
         });
-        let _ = done.send(opened); // nobody waits for an answer this late
+        let _ = done.send(opened); // the caller may have timed out
     };
     let thread = thread::Builder::new().name("metrics-open".into()).spawn(opening);
     thread.map_err(|error| Damage::Error(error.to_string()))?;
@@ -184,7 +184,7 @@ mod tests {
                 damage(&file);
             }
             let db = open(&path, 1 << 20).unwrap();
-            // Emptied, or cut back to what stands: usable in any case.
+            // The database is empty or truncated to its valid part, and usable either way.
             db.insert("new", "1").unwrap();
             assert_eq!(db.get("new").unwrap().unwrap(), "1");
         }

@@ -1,4 +1,4 @@
-//! From totals as the kernel counts them to the figures people read.
+//! Converts the kernel's cumulative counters to gauges and rates.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use optimus_common::{Figures, Timestamp};
 use super::Metric;
 use super::chunk::Row;
 
-/// What the kernel says of a subject at one moment.
+/// The kernel's counters for a subject at one point in time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Reading {
     pub at: Timestamp,
-    /// The same moment on a clock that does not jump.
+    /// The same time on the monotonic clock.
     pub mono: Duration,
     pub figures: Figures,
 }
 
-/// Shortest time a rate is told over: below it, ticks of the kernel's counters show more than use does.
+/// Minimum interval for computing a rate. Over shorter ones, counter granularity dominates.
 const SHORTEST: Duration = Duration::from_millis(50);
 
-/// The figures of `now`; rates are over the time since `before`, and missing without it.
+/// Builds the row for `now`. Rates cover the time since `before`, and are omitted without it.
 ///
-/// A total that went back (the subject was replaced, a device was unplugged) has no rate this time.
+/// A counter that decreased (the subject was replaced, a device was unplugged) has no rate in this row.
 pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     let mut row = Row::empty(now.at);
     let figures = &now.figures;
@@ -45,7 +45,7 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
         return row;
     }
     let (elapsed, before) = (elapsed.as_micros(), &before.figures);
-    // `units` for a total that grows by one a microsecond.
+    // `units` is the resulting rate of a counter that grows by one per microsecond.
     let mut rate = |metric, before: Option<u64>, now: Option<u64>, units: u128| {
         if let (Some(before), Some(now)) = (before, now)
             && let Some(grown) = now.checked_sub(before)

@@ -1,7 +1,7 @@
-//! Host ports: is one really free, who holds it, and what does a workload listen on.
+//! Host ports: checks whether one is free, finds its holder, and lists the ports that a workload listens on.
 //!
-//! The control plane reserves ports; this proves a reservation right before a start. It can be overtaken by
-//! a stranger in the moment after, which the readiness check then shows.
+//! The control plane reserves ports, and this module verifies a reservation just before a start. Another process can
+//! still take the port right afterwards, which the readiness check then reveals.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,15 +11,15 @@ use procfs::net::{TcpNetEntry, TcpState};
 use procfs::process::{FDTarget, Process};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
-/// Most ports of a workload that are named in a reason.
+/// Maximum number of a workload's ports listed in a reason.
 pub const LISTENING_MAX: usize = 16;
-/// Most processes of a workload that are looked through for sockets.
+/// Maximum number of a workload's processes searched for sockets.
 const PIDS_MAX: usize = 1024;
 
-/// Whether a server could listen on `port` on every address now.
+/// Whether a server could listen on `port` on all addresses.
 ///
-/// Binds as servers do, with `SO_REUSEADDR`: old connections in TIME_WAIT are no conflict, a listener is. Does
-/// not listen, so nobody can connect to us in between.
+/// Binds with `SO_REUSEADDR`, as servers do, so a listener conflicts but connections in TIME_WAIT do not. It does not
+/// listen, so nothing can connect during the check.
 pub fn is_free(port: u16) -> io::Result<bool> {
     let any: [SocketAddr; 2] = [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()];
     for address in any {
@@ -31,7 +31,7 @@ pub fn is_free(port: u16) -> io::Result<bool> {
         };
         sockopt::set_socket_reuseaddr(&socket, true)?;
         if address.is_ipv6() {
-            sockopt::set_ipv6_v6only(&socket, true)?; // IPv4 has been tried on its own
+            sockopt::set_ipv6_v6only(&socket, true)?; // IPv4 was checked separately
         }
         match rustix::net::bind(&socket, &address) {
             Ok(()) => {}
@@ -43,13 +43,14 @@ pub fn is_free(port: u16) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Who holds `port`: `python3 (pid 123)`. Unset if it cannot be seen (another user's process, or gone).
+/// Describes the process that holds `port`: `python3 (pid 123)`. Returns `None` if it is gone or not visible (another
+/// user's process).
 ///
-/// Walks every process of the host; only called after a conflict.
+/// Scans every process on the host, so it is only called after a conflict.
 pub fn holder(port: u16) -> Option<String> {
     let entries: Vec<TcpNetEntry> =
         host_sockets().into_iter().filter(|e| e.local_address.port() == port && e.state != TcpState::TimeWait && e.inode != 0).collect();
-    // A listener is the holder if there is one.
+    // Prefer a listening socket.
     let inode = entries.iter().find(|e| e.state == TcpState::Listen).or(entries.first())?.inode;
     let processes = procfs::process::all_processes().ok()?;
     let process = processes.filter_map(Result::ok).find(|p| socket_inodes(p).contains(&inode))?;
@@ -67,7 +68,7 @@ pub fn listening(pids: &[u32]) -> Vec<u16> {
         if inodes.is_empty() {
             continue;
         }
-        // The process's own view, so that a network namespace is looked into; one for all is enough.
+        // Use the process's own socket table, to see into its network namespace. One table serves all the processes.
         let entries = entries.get_or_insert_with(|| -> Vec<TcpNetEntry> {
             [process.tcp(), process.tcp6()].into_iter().flat_map(Result::unwrap_or_default).collect()
         });
@@ -77,10 +78,11 @@ pub fn listening(pids: &[u32]) -> Vec<u16> {
     ports.into_iter().take(LISTENING_MAX).collect()
 }
 
-/// Whether anybody listens on `port` in the network of a process. Unset if that cannot be seen.
+/// Whether any process listens on `port` in the network namespace of `pid`. Returns `None` if that cannot be
+/// determined.
 pub fn is_listened_on(pid: u32, port: u16) -> Option<bool> {
     let process = Process::new(i32::try_from(pid).ok()?).ok()?;
-    // Without IPv6 there is only the first.
+    // The IPv6 table is missing on a host without IPv6.
     let mut entries = process.tcp().ok()?.into_iter().chain(process.tcp6().unwrap_or_default());
     Some(entries.any(|entry| entry.state == TcpState::Listen && entry.local_address.port() == port))
 }
@@ -106,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// A process that another test is starting has what was open here until it has become another program.
+    /// Waits until a port is free. A child that another test is spawning holds this process's sockets until it execs.
     fn wait_until_free(port: u16) {
         let end = Instant::now() + Duration::from_secs(20);
         while !is_free(port).unwrap() && Instant::now() < end {

@@ -1,7 +1,9 @@
-//! Bounds a directory by the project quotas of its file system, which ext4 and XFS have if they are mounted with `prjquota`.
+//! Limits the size of a directory with file system project quotas, which ext4 and XFS support when mounted with
+//! `prjquota`.
 //!
-//! All that is beneath the directory belongs to a project of its own, whose blocks the kernel counts and limits: whoever writes
-//! beyond is told that the disk is full, but for a root with all its powers, which no sandbox leaves a workload.
+//! Everything under the directory belongs to one quota project, whose blocks the kernel counts and limits. Writes
+//! beyond the limit fail as on a full disk. Only root with all capabilities is exempt, and no sandbox grants those to a
+//! workload.
 
 use std::fs::File;
 use std::io;
@@ -12,16 +14,16 @@ use std::path::Path;
 use optimus_common::units::Bytes;
 use optimus_host::tree::Root;
 
-/// Projects of ours: above those that people and engines number from one on.
+/// First project id used by the agent, above the ids that administrators and engines assign from 1 upwards.
 const PROJECTS: u32 = 1 << 30;
-/// What is made in the directory is of its project too.
+/// Flag that makes new entries in a directory inherit its project.
 const INHERIT: u32 = 0x200;
 const GET: libc::c_int = 0x0080_0007;
 const SET: libc::c_int = 0x0080_0008;
 const OF_PROJECTS: libc::c_int = 2;
-/// Only the limit of blocks is said.
+/// Marks only the block limits as valid in a request.
 const BLOCK_LIMITS: u32 = 1;
-/// The kernel counts limits in these.
+/// Unit of quota limits, in bytes.
 const BLOCK: u64 = 1024;
 
 /// `struct fsxattr` of the kernel.
@@ -56,17 +58,17 @@ impl Attributes {
 
 fn quota(dir: &File, order: libc::c_int, project: u32, of: &mut libc::dqblk) -> io::Result<()> {
     let order = (order << 8) | OF_PROJECTS;
-    // SAFETY: both orders take one such struct.
+    // SAFETY: both commands take one such struct.
     match unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), order, project, std::ptr::from_mut(of)) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// What a directory takes, once the kernel keeps it below `size`; unset: its file system has no such quotas. Blocking.
+/// Sets a directory's quota to `size` and returns its usage, or `None` if no project quota applies. Blocking.
 ///
 /// # Errors
-/// When it has them and they could not be set.
+/// Fails if the file system has project quotas and they cannot be set.
 pub fn bound(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     let file = File::open(dir)?;
     let Ok(mut own) = Attributes::of(file.as_fd()) else { return Ok(None) };
@@ -74,7 +76,8 @@ pub fn bound(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     if is_new && size.is_none() {
         return Ok(None);
     }
-    // A directory that is gone takes its project along: the next one of this number begins anew.
+    // The project id comes from the inode number. A deleted directory takes its usage with it, so a reused id starts
+    // empty.
     let project = if is_new { PROJECTS | (file.metadata()?.ino() as u32 & (PROJECTS - 1)) } else { own.project };
     // SAFETY: all zero is a valid value of these numbers.
     let mut held: libc::dqblk = unsafe { std::mem::zeroed() };

@@ -1,5 +1,5 @@
-//! A Docker engine, or Podman, and a registry of this test's own: own directories, socket and bridge, no rule of the host's
-//! firewall. Whatever is in it goes with it.
+//! A private Docker or Podman engine and registry for one test, with their own directories, socket and bridge, and no
+//! host firewall rules. Everything in them is removed on drop.
 #![allow(dead_code)]
 
 use std::fs::{self, File};
@@ -15,14 +15,14 @@ use optimus_agent::testing::Claim;
 
 use crate::support::until;
 
-/// Imported from the host's static busybox; nothing is fetched from anywhere.
+/// Imported from the host's static busybox, so that nothing is downloaded.
 pub const IMAGE: &str = "optimus-test/busybox:1";
 const APPLETS: [&str; 20] = [
     "sh", "sleep", "echo", "cat", "httpd", "yes", "dd", "true", "false", "id", "ls", "test", "wget", "usleep", "env", "touch", "nc",
     "printf", "cmp", "stty",
 ];
-/// With Docker's runtime, as Podman's own refuses hosts with both kinds of cgroups; its usual limits need more rights than a
-/// confined root has.
+/// Podman configuration. It uses Docker's runtime, because Podman's own rejects hybrid cgroup hosts, and lower ulimits,
+/// because the defaults need more privileges than a confined root has.
 const PODMAN: &str = r#"
 [engine]
 cgroup_manager = "cgroupfs"
@@ -31,12 +31,12 @@ runtime = "runc"
 [containers]
 default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
 "#;
-/// Longest time the engine takes to come up; it is some seconds.
+/// Timeout for the engine to start. It normally takes a few seconds.
 const UP_MAX: Duration = Duration::from_secs(180);
-/// What Docker's says as it gives up on its own helper, which is 15 s after it began: too early on a busy machine.
+/// The message with which dockerd gives up on containerd after 15 s, which is too early on a busy machine.
 const IMPATIENT: &str = "timeout waiting for containerd to start";
 
-/// One engine at a time: they share the host's network.
+/// Allows one engine at a time, since they share the host's network.
 static ONE: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,10 +51,10 @@ pub struct Engine {
     /// Address of the host on the engine's bridge.
     pub bridge_ip: String,
     bridge: String,
-    /// Keeps other tests from the bridge's network.
+    /// Reserves the bridge's subnet against other tests.
     _net: Option<Claim>,
     child: Option<Child>,
-    /// Certificates it trusts beside none.
+    /// CA certificates that the engine trusts. Without this, the test registry is not trusted.
     pub trust: Option<PathBuf>,
     _one: MutexGuard<'static, ()>,
 }
@@ -90,7 +90,7 @@ impl Engine {
         self.dir.path().join("docker.sock")
     }
 
-    /// Starts it (again) and waits until it answers.
+    /// Starts or restarts the engine and waits until it responds.
     pub fn start(&mut self) {
         let log = File::options().create(true).append(true).open(self.dir.path().join("dockerd.log")).unwrap();
         let dir = self.dir.path();
@@ -109,7 +109,7 @@ impl Engine {
                 fs::write(&config, PODMAN).unwrap();
                 let mut command = Command::new("podman");
                 command.env("CONTAINERS_CONF", config).arg("--root").arg(dir.join("data")).arg("--runroot").arg(dir.join("exec"));
-                // What watches its containers leaves files where it was started.
+                // Podman's container monitor leaves files in its working directory.
                 command.args(["system", "service", "--time", "0", &socket]).current_dir(dir);
                 command
             }
@@ -136,7 +136,7 @@ impl Engine {
         }
     }
 
-    /// Ends it as an administrator would; its containers end with it.
+    /// Stops the engine with SIGTERM, as an administrator would. Its containers stop too.
     pub fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let pid = rustix::process::Pid::from_child(&child);
@@ -169,7 +169,7 @@ impl Engine {
         self.docker_try(&["image", "inspect", reference]).status.success()
     }
 
-    /// Makes an image of busybox and what is in `extra`.
+    /// Imports a busybox image as `reference`.
     pub fn import(&self, reference: &str) {
         self.import_with(reference, "");
     }
@@ -203,7 +203,7 @@ impl Drop for Engine {
             self.docker_try(&["rm", "--force", "--volumes", name]);
         }
         self.stop();
-        // What the storage driver keeps mounted.
+        // Unmount what the storage driver leaves mounted.
         for mount in ["data/overlay2", "data/plugins", "exec/netns/default", "data"] {
             let _ = Command::new("umount").arg("--lazy").arg(self.dir.path().join(mount)).stderr(Stdio::null()).status();
         }
@@ -217,16 +217,16 @@ impl Drop for Engine {
     }
 }
 
-/// Podman keeps the files of containers mounted that were cut off as they were made.
+/// Unmounts everything under `dir`. Podman leaves mounts of containers whose creation was interrupted.
 fn unmount_below(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     let below = mounts.lines().filter_map(|line| line.split(' ').nth(1)).filter(|point| Path::new(point).starts_with(dir));
     for point in below.collect::<Vec<_>>().into_iter().rev() {
-        let _ = Command::new("umount").arg("--lazy").arg(point).status(); // it may have gone with another
+        let _ = Command::new("umount").arg("--lazy").arg(point).status(); // it may have gone with its parent mount
     }
 }
 
-/// What Podman leaves in the firewall: chains of its own, and what leads there.
+/// Removes the firewall chains that Podman leaves behind, and the rules that jump to them.
 fn forget_rules() {
     for table in ["nat", "filter"] {
         let rules = Command::new("iptables").args(["-t", table, "-S"]).output().unwrap();
@@ -242,12 +242,12 @@ fn forget_rules() {
     }
 }
 
-/// Debian's registry with a password file and a certificate of our own authority.
+/// Debian's Docker registry, with a password file and a certificate from a test CA.
 pub struct Registry {
     child: Child,
     dir: tempfile::TempDir,
     pub address: String,
-    /// The authority, for the engine to trust.
+    /// The CA certificate, for the engine to trust.
     pub ca: PathBuf,
 }
 
@@ -285,7 +285,7 @@ impl Registry {
         registry
     }
 
-    /// Puts an image there that the engine then no longer has.
+    /// Pushes an image to the registry and removes it from the engine.
     pub fn push(&self, engine: &Engine, name: &str, mark: &str) -> String {
         let reference = format!("{}/{name}", self.address);
         engine.import_with(&reference, mark);

@@ -1,4 +1,4 @@
-//! What must not run twice, in containers: their agent is stopped or killed, and nobody but the keeper of their lease can end them.
+//! Tests of exclusive containers whose agent is stopped or killed, so that only the lease watchdog can end them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -15,7 +15,7 @@ use crate::support::until;
 use crate::survival::{self, LEASE};
 use crate::{contained, copy, groups, name, node};
 
-/// Another copy starts elsewhere so long after the lease of one whose node fell silent.
+/// Time between the lease expiry on a silent node and the start of a replacement elsewhere.
 const SPARE: Duration = Duration::from_secs(7);
 
 fn exclusive() -> DesiredAlloc {
@@ -24,20 +24,20 @@ fn exclusive() -> DesiredAlloc {
     copy(78, &spec, None)
 }
 
-/// Not a test but the agent process of those below.
+/// Not a test: the agent process that the tests below spawn.
 #[test]
 fn agent_process() {
     survival::be_agent_of(exclusive());
 }
 
-/// Killed when dropped, also one that is stopped. A test that fails shows what it told and nobody read.
+/// An agent process that is killed on drop, even if stopped. A failing test prints its unread output.
 struct Agent(Child);
 
 impl Agent {
     fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
-    /// Lets it end with its copy.
+    /// Shuts the agent down together with its allocation.
     fn leave(mut self) {
         drop(self.0.stdin.take());
         assert!(self.0.wait().unwrap().success());
@@ -56,7 +56,7 @@ impl Drop for Agent {
     }
 }
 
-/// The process of an attempt, once it runs.
+/// Waits until an attempt is running and returns its pid.
 fn runs(engine: &Engine, attempt: u32) -> u32 {
     until("it runs", || {
         let found = engine.docker_try(&["inspect", "--format", "{{.State.Pid}}", &name(exclusive().id, attempt)]);
@@ -68,7 +68,7 @@ fn lives(pid: u32) -> bool {
     start_time(pid).is_some_and(|(_, state)| state != 'Z')
 }
 
-/// It ends before another one could start, and nobody can start it again.
+/// Asserts that the container ends before a replacement could start, and that it cannot be restarted.
 fn ends_with_its_lease(engine: &Engine, attempt: u32, pid: u32) {
     let begun = Instant::now();
     until("it is ended without its agent", || (!lives(pid)).then_some(()));
@@ -93,7 +93,7 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     until("the lease of the first is over", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
     assert!(lives(pid), "the next agent has found who keeps the lease, and renews it");
 
-    // Its agent stands still, and is told why it has ended when it goes on.
+    // Pause the agent. When it resumes, it learns why the container ended.
     let mut statuses = BufReader::new(second.0.stdout.take().unwrap()).lines();
     second.signal(Signal::STOP);
     until("it is ended without its agent", || (!lives(pid)).then_some(()));
@@ -103,14 +103,14 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
         status.last_exit
     });
     assert_eq!(exit.expect("the agent has ended").code, Some(128 + libc::SIGKILL));
-    // It runs again at once, so that the reason is in its record only.
+    // The container restarts immediately, so the reason is only in its exit record.
     let record = fs::read_to_string(dir.path().join("agent/allocs").join(exclusive().id.to_string()).join("1/container-end")).unwrap();
     assert!(record.contains("lease_ended"), "{record}");
     let pid = runs(&engine, 2);
     drop(second);
     ends_with_its_lease(&engine, 2, pid);
 
-    // The next one may run: the lease is another.
+    // A new agent has a new lease, so the next attempt may run.
     let third = start();
     runs(&engine, 3);
     third.leave();
@@ -132,13 +132,13 @@ fn so_does_one_of_podman() {
     assert!(engine.containers().is_empty() && groups(&owner).is_empty(), "{:?}", groups(&owner));
 }
 
-/// Its process is gone before anybody could look for it, and the engine knows of that a moment later.
+/// The process is gone before it can be looked up, and the engine notices a moment later.
 #[test]
 fn one_that_ends_at_once_is_told_as_it_ended() {
     let engine = Engine::new();
     let mut node = node(&engine);
     until("the engine is there", || node.workloads().facts().drivers.contains(&"container".to_owned()).then_some(()));
-    node.workloads().leased(Duration::from_secs(600)); // on a clock that began with this agent
+    node.workloads().leased(Duration::from_secs(600)); // the monotonic clock started with this agent
     let mut spec = contained("exit 3");
     spec.placement.exclusive = true;
     let copy = copy(79, &spec, None);

@@ -1,4 +1,4 @@
-//! Fetching from a registry with a password and a certificate, and deleting what was fetched.
+//! Tests of image pulls from a registry with a password and certificate, and of image garbage collection.
 
 use std::fs;
 use std::net::TcpListener;
@@ -32,7 +32,8 @@ fn login(node: &Node, name: &str, password: &str) {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// The reason of a start that was refused, by an engine that is there: one that has just come back is not known of at once.
+/// Returns the reason of a failed start. Skips engine-down reasons, since an engine that has just restarted is not
+/// detected at once.
 fn refused(node: &mut Node, alloc: &DesiredAlloc) -> String {
     node.want([alloc.clone()]);
     let down = |reason: &Reason| matches!(reason.root(), Reason::EngineDown { .. });
@@ -63,7 +64,7 @@ fn images_are_fetched_with_login_and_certificate_and_only_ours_are_deleted() {
     let text = refused(&mut node, &of_image(3, &one, Some("none-such")));
     assert!(text.contains("none-such.json"), "{text}");
     assert!(!engine.has_image(&one));
-    // Several copies, one fetch.
+    // Several replicas share one pull.
     let copies: Vec<_> = (4..8).map(|n| of_image(n, &one, Some("good"))).collect();
     node.want(copies.clone());
     for copy in &copies {
@@ -78,7 +79,7 @@ fn images_are_fetched_with_login_and_certificate_and_only_ours_are_deleted() {
     node.want([always.clone()]);
     until("it runs the image", || node.logs(always.id, None).contains(&"second".to_owned()).then_some(()));
 
-    // The disk is always fuller than nothing. What is in use stays, and what others brought.
+    // Disk usage is always above a watermark of zero. Images in use, and those the agent did not pull, are kept.
     let everything = Marks { high: 0, low: 0, unused_for: Duration::ZERO };
     node.stop(always.id);
     node.until(always.id, "stopped", |s| s.phase == Phase::Stopped);
@@ -88,7 +89,7 @@ fn images_are_fetched_with_login_and_certificate_and_only_ours_are_deleted() {
     assert_eq!(node.block_on(node.agent().collect_images(everything)), 1);
     assert!(engine.has_image(&one) && !engine.has_image(&two) && engine.has_image("foreign:1") && engine.has_image(crate::engine::IMAGE));
 
-    // An authority that is not trusted.
+    // An untrusted CA.
     engine.stop();
     engine.trust = None;
     engine.start();
@@ -100,7 +101,7 @@ fn images_are_fetched_with_login_and_certificate_and_only_ours_are_deleted() {
 fn a_fetch_that_does_not_end_is_given_up_in_time_and_holds_up_nobody() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    // Takes connections and says nothing.
+    // Accepts connections but never responds.
     let silent = TcpListener::bind((engine.bridge_ip.as_str(), 0)).unwrap();
     let image = format!("{}/shop/slow:1", silent.local_addr().unwrap());
     let mut slow = with("sleep 1000", |c| {

@@ -1,4 +1,4 @@
-//! The container driver against a real engine of the test's own. Needs root; `scripts/setup test` installs the rest.
+//! Tests of the container driver against a private, real engine. Needs root; `scripts/setup test` installs the rest.
 #![allow(clippy::unwrap_used)]
 
 mod engine;
@@ -89,7 +89,7 @@ fn ten_copies_start_together_serve_their_ports_and_leave_nothing() {
     for copy in &copies {
         assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
     }
-    // Its process is in a group of ours, beside its limits.
+    // The container's process is under the agent's cgroup, which holds its limits.
     let status = &statuses[3];
     let cgroup = std::fs::read_to_string(format!("/proc/{}/cgroup", status.pid.unwrap())).unwrap();
     assert!(cgroup.contains(&format!("/{}-containers/{}.1/", node.owner, status.id)), "{cgroup}");
@@ -103,7 +103,7 @@ fn ten_copies_start_together_serve_their_ports_and_leave_nothing() {
     assert!(groups(&node.owner).is_empty(), "{:?}", groups(&node.owner));
 }
 
-/// An engine takes connections on a published port from the container's start on.
+/// An engine accepts connections on a published port as soon as the container starts.
 #[test]
 fn a_container_is_ready_when_its_program_listens() {
     let engine = Engine::new();
@@ -140,26 +140,26 @@ fn people_go_into_a_container_as_into_a_process() {
     let (end, output) = node.attach(copy.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
     assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (End::Code(3), "hello\n8080\n"));
     let terminal = Terminal { size: Size { columns: 77, rows: 22 }, name: "vt100".into() };
-    // An engine gives it its size just after the start; until then `stty` knows none.
+    // The engine sets the terminal size just after the start, and `stty` reports none until then.
     let line = "while ! size=$(stty size 2>&1 | grep '^[1-9]') && [ $((n += 1)) -lt 600 ]; do usleep 50000; done; echo $size; echo $TERM";
     let (end, output) = node.attach(copy.id, exec(line, Some(terminal)), b"");
     assert_eq!((end, String::from_utf8(output).unwrap().replace('\r', "")), (End::Code(0), "22 77\nvt100\n".into()));
 
-    // Its files and ports need no program inside.
+    // File copy and port forwarding need no helper program in the container.
     let (end, archive) = node.attach(copy.id, Ask::Download { path: "/mark".into() }, b"");
     assert_eq!(end, End::Code(0));
     let (end, _) = node.attach(copy.id, Ask::Upload { path: "/copied".into() }, &archive);
     assert_eq!(end, End::Code(0));
     let (end, _) = node.attach(copy.id, exec("cmp /mark /copied", None), b"");
     assert_eq!(end, End::Code(0));
-    // A port that only it can reach.
+    // This port is only reachable inside the container.
     let (end, output) = node.attach(copy.id, Ask::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
     assert!(end == End::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
     let (end, _) = node.attach(copy.id, Ask::Forward { port: 8081 }, b"");
     assert_eq!(end, End::Error("it does not listen on port 8081, but on 8080".into()));
 }
 
-/// Directories left of a node's containers in any hierarchy.
+/// Returns the leftover container cgroup directories of a node, in any hierarchy.
 fn groups(owner: &str) -> Vec<std::path::PathBuf> {
     let mut roots = vec![std::path::PathBuf::from("/sys/fs/cgroup")];
     roots.extend(std::fs::read_dir("/sys/fs/cgroup").unwrap().map(|e| e.unwrap().path()));
@@ -224,7 +224,7 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     let used = used() as f64 / begun.elapsed().as_micros() as f64;
     assert!(used < 0.3, "{used} of a core, 0.2 allowed");
 
-    // Others as it runs, up and down, in the engine's group and in ours around it.
+    // Resize while running, up and down, in both the engine's cgroup and the agent's parent cgroup.
     for (cpu, memory) in [(1500, 256), (100, 64)] {
         (spec.resources.cpu, spec.resources.memory_limit) = (Millicores(cpu), Bytes::mib(memory));
         node.want([copy(1, &spec, None)]);
@@ -255,7 +255,7 @@ fn commands_check_health_inside_and_late_ones_are_ended() {
     node.until(bad.id, "not ready with its reason", |s| says(s, "exit status 7: no database"));
     let status = node.until(late.id, "not ready for being late", |s| says(s, "no answer within 300ms"));
     let group = optimus_agent::isolation::group_of(status.pid.unwrap()).unwrap();
-    // Two at most: the one that is asked and the one being killed.
+    // At most two commands: the current check and one being killed.
     until("late commands do not pile up", || (group.pids().len() <= 3).then_some(()));
 }
 
@@ -284,14 +284,14 @@ fn mounts_users_networks_and_commands_are_as_asked() {
     assert!(lines.contains(&"from the host".to_owned()) && lines.contains(&"read-only".to_owned()), "{lines:?}");
     assert!(lines.contains(&"lo".to_owned()) && !lines.contains(&"eth0".to_owned()), "{lines:?}");
     until("the words are given as they are", || node.logs(b.id, None).contains(&"entry and $HOME".to_owned()).then_some(()));
-    // The volume is the project's, and outlives the copy.
+    // The volume is scoped to the project and outlives the allocation.
     assert!(engine.docker(&["volume", "ls", "--quiet"]).contains("optimus.p.dev.cache"));
     node.drop_all();
     until("containers are gone", || engine.containers().is_empty().then_some(()));
     assert!(engine.docker(&["volume", "ls", "--quiet"]).contains("optimus.p.dev.cache"));
     engine.docker(&["volume", "rm", "optimus.p.dev.cache"]);
 
-    // What holds the agent's secrets or the engine is refused.
+    // Mounts that expose the agent's secrets or the engine's socket are rejected.
     let agents = node.config.data_dir.display().to_string();
     let sock = engine.socket().display().to_string();
     for (n, source) in [agents, sock, "/".to_owned(), "/nonexistent".to_owned()].into_iter().enumerate() {
@@ -327,7 +327,7 @@ fn what_belongs_before_and_beside_it_runs_in_the_container() {
     assert_eq!(failed.last_exit.unwrap().code, Some(9));
     assert!(failed.last_lines.iter().any(|line| line.ends_with("of `before` failed")), "{:?}", failed.last_lines);
     until("one waits", || node.logs(waiting.id, None).contains(&"waits".to_owned()).then_some(()));
-    // A stop is not kept waiting by it.
+    // A running `before` command does not delay a stop.
     let begun = Instant::now();
     node.stop(waiting.id);
     node.until(waiting.id, "stopped", |s| s.phase == Phase::Stopped);
@@ -373,7 +373,7 @@ fn a_container_has_its_volume_alone_under_the_next_agent_too() {
     node.die();
     node.start();
     node.until(first.id, "found", |s| s.phase == Phase::Running);
-    // No server would place both, unless it knew nothing of the one.
+    // A server would place both only if it did not know about the first.
     node.want([next.clone()]);
     node.until(next.id, "refused", |s| s.reason.as_ref().is_some_and(|reason| reason.root().to_string().contains("data.lock")));
     node.stop(first.id);

@@ -1,4 +1,4 @@
-//! The same driver with Podman behind the socket: it speaks Docker's API, with accents of its own.
+//! Tests of the container driver with Podman, which implements Docker's API with some differences.
 
 use optimus_agent::isolation::CgroupRoot;
 use optimus_common::attach::{Ask, End};
@@ -23,7 +23,7 @@ fn podman_runs_copies_as_docker_does() {
     assert!(get(node.ports.0, "/mark").contains(" 200 "));
     let status = node.until(hog.id, "out of memory", |s| s.last_exit.is_some());
     let exit = status.last_exit.unwrap();
-    // On v1 only the engine could count kills, and this one does not tell.
+    // On v1 only the engine could count OOM kills, and Podman does not report them.
     assert!(exit.code == Some(137) && (exit.oom.is_some() || CgroupRoot::open(&node.owner).unwrap().name() != "v2"), "{exit:?}");
     let status = node.until(quick.id, "ended", |s| s.last_exit.is_some());
     assert_eq!((status.last_exit.unwrap().code, status.last_lines.len()), (Some(3), 2));
@@ -32,7 +32,7 @@ fn podman_runs_copies_as_docker_does() {
     let (end, output) = node.attach(web.id, Ask::Exec { argv, terminal: None }, b"hello\n");
     assert_eq!((end, String::from_utf8(output).unwrap()), (End::Code(3), format!("hello\n{}\n", node.ports.0)));
 
-    // Other limits as it runs; then an agent that is new to it all.
+    // Resize while running, then restart the agent.
     spec.resources.cpu = Millicores(1500);
     spec.resources.memory_limit = Bytes::mib(256);
     node.want([copy(1, &spec, Some(node.ports.0))]);

@@ -1,4 +1,4 @@
-//! Agents that die and engines that go, in the middle of everything.
+//! Tests in which the agent dies or the engine stops at arbitrary moments.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -17,17 +17,18 @@ use crate::support::{agent_in, runner, until};
 use crate::{contained, copy, groups, name, node, web};
 
 const LINES: usize = 30_000;
-/// A server gives 8 s. The next agent must be there before it is over, on a busy machine too.
+/// A real server grants 8 s. This is longer, so that the next agent starts before expiry even on a busy machine.
 pub const LEASE: Duration = Duration::from_secs(12);
 
-/// Not a test but the agent process of those below: one copy that prints numbered lines is wanted until it is killed.
+/// Not a test: the agent process that the tests below spawn. It runs one allocation that prints numbered lines, until
+/// it is killed.
 #[test]
 fn agent_process() {
     be_agent_of(copy(77, &talker(), None));
 }
 
-/// In a process that [`agent`] started: an agent from which this copy is wanted, until it is killed or its stdin closed. It tells of it
-/// on its stdout, and renews its lease as if a server had answered.
+/// In a process started by [`spawn_agent`], runs an agent with this allocation until it is killed or its stdin closes.
+/// It prints each status to stdout, and renews the lease as if a server had granted it.
 pub fn be_agent_of(alloc: DesiredAlloc) {
     let Ok(dir) = std::env::var("OPTIMUS_TEST_DIR") else { return };
     let config = AgentConfig {
@@ -48,7 +49,7 @@ pub fn be_agent_of(alloc: DesiredAlloc) {
         let env = test_env();
         let agent = agent_in(config, env.clone()).await;
         let workloads = agent.workloads();
-        // As a server would: a start without the engine would be counted.
+        // Wait for the engine, as a server would: a start without it would count as a restart.
         while !workloads.facts().drivers.contains(&"container".to_owned()) {
             workloads.facts_changed().await;
         }
@@ -78,7 +79,7 @@ pub fn be_agent_of(alloc: DesiredAlloc) {
     });
 }
 
-/// Numbered lines on both streams, with pauses; then it stays.
+/// A workload that prints numbered lines on both streams, with pauses, and then keeps running.
 fn talker() -> optimus_common::spec::WorkloadSpec {
     let line = format!(
         "i=0; while [ $i -lt {LINES} ]; do echo line $i; [ $((i % 100)) = 0 ] && echo err $i >&2; \
@@ -89,7 +90,7 @@ fn talker() -> optimus_common::spec::WorkloadSpec {
     spec
 }
 
-/// `test`: the one that calls [`be_agent_of`].
+/// Spawns an agent process. `test` names the test function that calls [`run_agent_process`].
 pub fn agent(test: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]).env("OPTIMUS_TEST_DIR", dir);
@@ -110,14 +111,15 @@ fn an_agent_killed_again_and_again_starts_nothing_twice_and_no_line_is_lost_or_d
     let engine = Engine::new();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-ckill", std::process::id());
-    // Killed ever later: before anything is there, while the container is made, started, and while its lines are taken.
+    // Kill later in each round: before anything exists, during create, during start, and while logs are copied.
     for round in 0..24u64 {
         let mut process = agent("survival::agent_process", &engine, dir.path(), &owner);
-        std::thread::sleep(Duration::from_millis(20 + round * 25)); // a moment to be killed at, not a wait
+        std::thread::sleep(Duration::from_millis(20 + round * 25)); // chooses the moment of the kill; it does not wait for anything
         process.kill().unwrap();
         process.wait().unwrap();
     }
-    // The engine may still make one for who was killed as it asked for it. Nobody starts it, and the next one removes it.
+    // The engine may still create a container for a killed agent's request. Nothing starts it, and the next agent
+    // removes it.
     assert!(engine.docker(&["ps", "--quiet"]).lines().count() <= 1, "{:?}", engine.containers());
     let mut last = agent("survival::agent_process", &engine, dir.path(), &owner);
     let mut statuses = BufReader::new(last.stdout.take().unwrap()).lines();
@@ -156,7 +158,7 @@ fn what_happened_while_no_agent_was_there_is_known_to_the_next() {
     node.die();
     engine.docker(&["exec", &name(ends.id, 1), "touch", "/tmp/end"]);
     until("it ended", || (engine.docker(&["inspect", "--format", "{{.State.Running}}", &name(ends.id, 1)]) == "false").then_some(()));
-    // A container with our label of an allocation nobody knows, and a stranger's.
+    // Add a container with this agent's label but an unknown allocation, and one of another owner.
     let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &name(lives.id, 1)]);
     engine.docker(&["run", "--detach", "--name", "leaked", "--label", &format!("optimus.owner={label}"), IMAGE, "sleep", "1000"]);
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.owner=another", IMAGE, "sleep", "1000"]);
@@ -182,18 +184,18 @@ fn an_engine_that_goes_is_told_and_its_copies_are_back_when_it_returns() {
     engine.stop();
     while has_driver(&node) {
         let workloads = node.workloads();
-        node.block_on(async { workloads.facts_changed().await }); // of other things too
+        node.block_on(async { workloads.facts_changed().await }); // also wakes for unrelated changes
     }
     assert!(node.workloads().facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.workloads().facts());
     let is_missed = |node: &crate::support::Node| node.workloads().facts().conditions.iter().any(|c| c.kind == "engine_down");
     until("it is told of the node", || is_missed(&node).then_some(()));
-    // Whether it ended with the engine or is only not known of: its engine is named, and nothing hangs.
+    // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
     let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root), Some(Reason::EngineDown { .. }));
     node.until(web.id, "of a stopped engine", down);
     let late = copy(3, &contained("sleep 1000"), None);
     node.want([late.clone()]);
     node.until(late.id, "waiting for the engine", down);
-    // An agent that starts without the engine does not take its copies for gone, nor start them twice.
+    // An agent that starts without the engine neither assumes its containers are gone nor starts duplicates.
     node.die();
     let begun = Instant::now();
     node.start();

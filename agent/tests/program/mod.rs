@@ -1,13 +1,13 @@
-//! What the tests run: this very binary, told by an environment variable to be a hog, a burner or a bomb. So the
-//! tests need nothing but themselves and the runner, also in a guest that has nothing else.
+//! The test workloads. An environment variable turns the test binary itself into a memory hog, CPU burner, fork bomb
+//! and so on. The tests thus need only this binary and the runner, even in an otherwise empty guest.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 
-/// Says what to be: a word, and perhaps a number and a path.
+/// Selects the program: a name, optionally followed by a number and a path.
 pub const VARIABLE: &str = "OPTIMUS_TEST_PROGRAM";
 
-/// Before `main` and its threads, so that a fork is a fork of one thread and nothing of the test harness is printed.
+/// Runs before `main` and its threads, so that forks are single-threaded and the test harness prints nothing.
 #[used]
 #[unsafe(link_section = ".init_array")]
 static BEFORE_MAIN: extern "C" fn() = before_main;
@@ -38,7 +38,7 @@ fn sleep() -> ! {
     }
 }
 
-/// Touches so many bytes, says so, and stays.
+/// Allocates and touches `bytes`, prints a message, and sleeps.
 fn hog(bytes: usize) -> ! {
     let mut held = Vec::new();
     for _ in 0..bytes >> 20 {
@@ -48,12 +48,12 @@ fn hog(bytes: usize) -> ! {
     sleep()
 }
 
-/// Writes so many bytes past the cache, says how long it took, and stays.
+/// Writes `bytes` with direct I/O, prints the time taken, and sleeps.
 fn write(bytes: usize, path: &str) -> ! {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
     const PIECE: usize = 256 << 10;
-    /// Past the cache only whole pages go.
+    /// Direct I/O needs a page-aligned buffer.
     #[repr(align(4096))]
     struct Page([u8; PIECE]);
     let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
@@ -65,21 +65,21 @@ fn write(bytes: usize, path: &str) -> ! {
     sleep()
 }
 
-/// A hog as a child; says how the child ended and ends well itself.
+/// Runs a hog as a child, prints how it ended, and exits successfully.
 fn child_hog(bytes: usize) {
     // SAFETY: one thread.
     match unsafe { libc::fork() } {
         0 => hog(bytes),
         pid => {
             let mut status = 0;
-            // SAFETY: our child, our variable.
+            // SAFETY: `pid` is our child, and `status` is a valid pointer.
             unsafe { libc::waitpid(pid, &mut status, 0) };
             println!("child ended by signal {}", libc::WTERMSIG(status));
         }
     }
 }
 
-/// So many threads that never rest.
+/// Spins on `threads` threads.
 fn burn(threads: usize) -> ! {
     for _ in 1..threads {
         std::thread::spawn(|| {
@@ -93,7 +93,7 @@ fn burn(threads: usize) -> ! {
     }
 }
 
-/// Every process of it forks for ever; one that may not says so and tries again.
+/// A fork bomb. A process whose fork fails prints a message once and retries.
 fn bomb() -> ! {
     let mut told = false;
     loop {
@@ -108,7 +108,7 @@ fn bomb() -> ! {
     }
 }
 
-/// Grandchildren in sessions of their own, whose parents are gone.
+/// Creates orphaned grandchildren in their own sessions.
 fn escape(children: usize) -> ! {
     for _ in 0..children {
         // SAFETY: one thread, each time.
@@ -127,7 +127,7 @@ fn escape(children: usize) -> ! {
     sleep()
 }
 
-/// A process that is always another one: it forks and leaves, and so do its children, up to so many times.
+/// Keeps changing pid by forking and exiting, up to `times` times.
 fn comet(times: usize) -> ! {
     println!("flying");
     // SAFETY: one thread.
@@ -144,7 +144,7 @@ fn comet(times: usize) -> ! {
     sleep()
 }
 
-/// A program whose first thread has left: its state says zombie, yet it runs.
+/// A process whose main thread has exited. It shows as a zombie but keeps running.
 fn headless() -> ! {
     std::thread::spawn(|| {
         println!("headless");

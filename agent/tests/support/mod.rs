@@ -1,4 +1,4 @@
-//! A real agent on this host in a directory, a cgroup owner and ports of its own.
+//! Test harness for a real agent on this host, with its own directory, parent cgroup and ports.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -20,20 +20,21 @@ use optimus_common::spec::{Run, WorkloadSpec};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-/// Nothing here takes near so long; the machine may be busy.
+/// Far longer than any test needs, because the machine may be busy.
 pub const DEADLINE: Duration = Duration::from_secs(180);
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
+/// An in-process agent that tests can drive, crash and restart.
 pub struct Node {
     pub dir: tempfile::TempDir,
     pub owner: String,
     pub ports: (u16, u16),
     _ports: Ports,
     pub config: AgentConfig,
-    /// So many milliseconds its wall clock is ahead.
+    /// Offset of the agent's wall clock, in milliseconds.
     pub ahead: Arc<AtomicI64>,
-    /// Its own runtime: dropping it is the agent's sudden death.
+    /// The agent's own runtime. Dropping it simulates a crash.
     runtime: Option<Runtime>,
     agent: Option<Agent>,
     statuses: BTreeMap<AllocId, AllocStatus>,
@@ -41,7 +42,7 @@ pub struct Node {
     allocs: BTreeMap<AllocId, DesiredAlloc>,
 }
 
-/// The runner of this build. `cargo test --workspace` builds it beside the test.
+/// Returns the runner of this build. `cargo test --workspace` builds it beside the test.
 pub fn runner() -> PathBuf {
     let exe = std::env::current_exe().unwrap();
     let runner = exe.parent().unwrap().parent().unwrap().join("optimus-runner");
@@ -53,7 +54,7 @@ pub async fn agent(config: AgentConfig) -> Agent {
     agent_in(config, test_env()).await
 }
 
-/// An agent in this process. What one before it has just started may hold its lock for a moment.
+/// Starts an agent in this process. Retries while a child of the previous agent briefly holds its lock.
 pub async fn agent_in(config: AgentConfig, env: Env) -> Agent {
     loop {
         match Agent::start(config.clone(), env.clone()).await {
@@ -84,7 +85,7 @@ impl Node {
             cgroup_owner: owner.clone(),
             labels: BTreeMap::new(),
             mock: false,
-            // A user's engine is none of these tests' business.
+            // These tests must not touch the user's engine.
             container_engine: Some("/nonexistent/docker.sock".into()),
         };
         change(&mut config);
@@ -108,7 +109,7 @@ impl Node {
     pub fn start(&mut self) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let config = self.config.clone();
-        // What an agent and its ledger block on is bounded; retry while the one that died lets go of its lock.
+        // The agent and its ledger block only for a bounded time, so retry until the crashed agent releases its lock.
         let agent = until("the agent starts", || match runtime.block_on(Agent::start(config.clone(), env_ahead(self.ahead.clone()))) {
             Ok(agent) => Some(agent),
             Err(AgentError::InUse(_)) => None,
@@ -118,7 +119,7 @@ impl Node {
         self.runtime = Some(runtime);
     }
 
-    /// The agent is gone from one instant to the next; what it started is not told.
+    /// Simulates a crash: the agent disappears without notifying its workloads.
     pub fn die(&mut self) {
         let runtime = self.runtime.take().unwrap();
         runtime.shutdown_timeout(Duration::from_secs(5));
@@ -135,7 +136,7 @@ impl Node {
         self.agent.as_ref().unwrap().workloads()
     }
 
-    /// Adds or replaces copies in the desired set and hands it over.
+    /// Adds or replaces allocations in the desired set and sends it to the agent.
     pub fn want(&mut self, allocs: impl IntoIterator<Item = DesiredAlloc>) {
         self.allocs.extend(allocs.into_iter().map(|a| (a.id, a)));
         self.hand_over();
@@ -154,7 +155,7 @@ impl Node {
         self.block_on(async { self.workloads().accept(set).await }).unwrap();
     }
 
-    /// Waits until the reported status of an allocation is as wished.
+    /// Waits until the reported status of an allocation satisfies `good`.
     pub fn until(&mut self, id: AllocId, what: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         let deadline = Instant::now() + DEADLINE;
         let workloads = self.workloads();
@@ -205,7 +206,7 @@ impl Node {
         })
     }
 
-    /// Goes into a copy with this input; gives how it ended and what came out.
+    /// Runs an attach request with this input. Returns its result and output.
     pub fn attach(&self, alloc: AllocId, ask: Ask, input: &[u8]) -> (End, Vec<u8>) {
         let (give, from_client) = mpsc::channel(16);
         let (to_client, mut take) = mpsc::channel::<Piece>(16);
@@ -213,7 +214,7 @@ impl Node {
         self.block_on(async move {
             let feed = async {
                 for piece in input.chunks(PIECE_MAX).chain([&[][..]]) {
-                    let _ = give.send(Piece { channel: channel::INPUT, bytes: piece.to_vec() }).await; // it may have ended
+                    let _ = give.send(Piece { channel: channel::INPUT, bytes: piece.to_vec() }).await; // the session may have ended
                 }
             };
             let gather = async {
@@ -233,7 +234,7 @@ impl Node {
         self.block_on(agent.stop_all(DEADLINE / 2))
     }
 
-    /// Every cgroup directory that is left of this node's owner.
+    /// Returns every remaining cgroup directory of this node.
     pub fn cgroups(&self) -> Vec<PathBuf> {
         let mut found = vec![];
         let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
@@ -258,7 +259,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Whatever the test left: stopped and removed, also after a panic.
+        // Stop and remove whatever the test left, even after a panic.
         if self.runtime.is_none() && !std::thread::panicking() {
             self.start();
         }
@@ -275,21 +276,21 @@ impl Drop for Node {
     }
 }
 
-/// How many groups the agents with this owner hold, in all trees.
+/// Counts the cgroups under `owner` in all hierarchies.
 pub fn groups(owner: &str) -> usize {
     let trees = fs::read_dir("/sys/fs/cgroup").unwrap().filter_map(Result::ok).map(|e| e.path()).chain(["/sys/fs/cgroup".into()]);
     let groups = trees.filter_map(|tree| fs::read_dir(tree.join(owner)).ok()).flatten().filter_map(Result::ok);
     groups.filter(|e| e.path().is_dir()).count()
 }
 
-/// Ends everything of the agents with this owner, also after a panic: what they started would go on for ever.
+/// Kills everything under a parent cgroup on drop, even after a panic. The workloads would otherwise run forever.
 pub struct CleanUp(pub String);
 
 impl Drop for CleanUp {
     fn drop(&mut self) {
         for owner in [self.0.clone(), format!("{}-containers", self.0)] {
             let Ok(root) = optimus_agent::isolation::CgroupRoot::open(&owner) else { continue };
-            // What an agent was starting as it died may come late.
+            // A process that an agent was starting when it died may appear late.
             let sweep = || {
                 root.sweep(&Default::default());
                 root.clone().remove().ok()
@@ -315,7 +316,7 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Polls until there is an answer, with a deadline.
+/// Polls until `check` returns a value, with a deadline.
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -327,7 +328,7 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// A service of this shell line.
+/// Returns a service spec that runs this shell line.
 pub fn shell(line: &str) -> WorkloadSpec {
     WorkloadSpec { run: Run::Shell(line.into()), ..optimus_agent::testing::spec(&[]) }
 }

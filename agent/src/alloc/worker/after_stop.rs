@@ -1,8 +1,9 @@
-//! What runs where a copy was, once that has ended for good: its `after_stop`.
+//! The `after_stop` hook, which runs after an allocation has ended permanently.
 //!
-//! It is one more run of the copy, by the same driver and under the next number. So its limits, files, output and deadline are those
-//! of any run, and an agent that starts meanwhile finds it. A machine of its own leads it. That of the copy has come to its end,
-//! which is told when this has, too: until then the copy keeps its place, and with it its volumes and devices.
+//! The hook is one more run of the allocation, with the same driver and the next attempt number. It therefore has the
+//! same limits, files, logs and deadline as any run, and a restarted agent recovers it. A separate state machine drives
+//! it. The allocation's final state is reported only after the hook ends, so the allocation keeps its placement,
+//! volumes and devices until then.
 
 use std::mem;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use super::Worker;
 use crate::alloc::machine::{Event, Machine, Policy};
 
 impl Worker {
-    /// Turns to it if the copy has just ended and there is something to do. Gives what begins it.
+    /// Switches to the `after_stop` hook if the allocation has just ended and has one. Returns the event that launches
+    /// it.
     pub(super) fn turn_to_after_stop(&mut self) -> Option<Event> {
         if !self.machine.is_final() || self.over.is_some() || !self.has_run || self.is_leaving() {
             return None;
@@ -20,13 +22,13 @@ impl Worker {
         let machine = Machine::new(Policy::of(&spec), self.machine.row());
         self.over = Some(mem::replace(&mut self.machine, machine).state().clone());
         self.spec = Arc::new(spec);
-        self.skipped += 1; // its number is that of no restart
+        self.skipped += 1; // the hook's attempt is not a restart
         Some(Event::Launch { attempt: self.attempt + 1 })
     }
 
-    /// Before it starts: the next agent must not take it for the copy itself.
+    /// Persists the switch before the hook starts, so that the next agent does not mistake the hook for the workload.
     pub(super) async fn note_after_stop(&mut self) {
         self.publish();
-        self.ctx.ledger.record_now(self.alloc.id, self.record()).await; // a disk that refuses it has been told of
+        self.ctx.ledger.record_now(self.alloc.id, self.record()).await; // a write failure has already been logged
     }
 }

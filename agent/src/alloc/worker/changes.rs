@@ -1,4 +1,4 @@
-//! What a copy takes on as it runs: other files, limits or release, and a longer lease.
+//! In-place updates of a running allocation: config files, resource limits, release and lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use super::{Worker, off_thread};
 use crate::alloc::machine::Event;
 use crate::files;
 
-/// Copies whose files have changed start anew within this time, each at a moment of its own: they share the service that
-/// moved, and must not all be away at once.
+/// Allocations whose config files changed restart at a random time within this window. They all depend on the service
+/// that moved, and must not be down at the same time.
 const ANEW_WITHIN: Duration = Duration::from_secs(20);
-/// So long a copy is left alone with the files it started with.
+/// Minimum uptime before the config files of a run are refreshed.
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Worker {
-    /// Makes the files of the running copy as they would be now, and lets it know as each of them says.
+    /// Re-renders the config files of the running allocation and applies the `on_change` action of each changed file.
     pub(super) async fn refresh(&mut self) {
         let Some(run) = self.run.clone().filter(|_| files::has_any(&self.spec)) else { return };
-        // A program that has only begun would not know the signal yet, and end by it.
+        // A process that has just started may not have installed its signal handler, so the signal would kill it.
         self.young = run.up() < SETTLED;
         if self.young {
             return;
@@ -46,7 +46,7 @@ impl Worker {
         for (name, on_change) in changed {
             tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, file = name, ?on_change, "one of its files is another now");
             match on_change {
-                OnChange::Restart if self.spec.kind == Kind::Job => {} // its next run has the other one
+                OnChange::Restart if self.spec.kind == Kind::Job => {} // the job's next run gets the new file
                 OnChange::Restart => anew.push(name),
                 OnChange::Nothing => {}
                 OnChange::Hup => drop(signals.insert(libc::SIGHUP)),
@@ -67,7 +67,7 @@ impl Worker {
         };
     }
 
-    /// What its files say has changed for good.
+    /// Restarts the run because its config files changed.
     pub(super) async fn start_anew(&mut self) {
         let Some((_, files)) = self.outdated.take() else { return };
         let reason = Reason::FilesChanged { files };
@@ -75,11 +75,11 @@ impl Worker {
         self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
     }
 
-    /// It is to go on under another release: what needs no restart is changed as it runs.
+    /// Moves the allocation to another release, applying the changes that need no restart.
     pub(super) async fn update(&mut self) {
         let next = self.updates.borrow_and_update().clone();
         if self.over.is_some() {
-            return; // it has ended as it was
+            return; // the allocation has already ended
         }
         match next.spec() {
             Ok(spec) if self.spec.must_restart_for(&spec) => {
@@ -94,14 +94,14 @@ impl Worker {
         }
     }
 
-    /// Gives the run the limits that are wanted now, if it has others.
+    /// Applies the desired resource limits to the run, if they differ from the current ones.
     pub(super) async fn fit(&mut self) {
         let wanted = self.spec.resources;
         if self.status.limits.is_none_or(|limits| limits == wanted) {
             (self.status.limits, self.unfit) = (Some(wanted), None);
             return;
         }
-        let Some(run) = self.run.clone() else { return }; // its next start takes them
+        let Some(run) = self.run.clone() else { return }; // the next start applies them
         match self.driver.resize(self.alloc.id, run.attempt(), wanted).await {
             Ok(()) => {
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, limits = ?wanted, "resized as it runs");
@@ -114,7 +114,8 @@ impl Worker {
         }
     }
 
-    /// Its runner keeps to the lease, not we: one that cannot be told ends it in time.
+    /// Forwards a lease renewal to the runner. The runner enforces the lease, so if this fails it stops the run at
+    /// expiry.
     pub(super) async fn renew_lease(&mut self) {
         let Some(((renewals, _), run)) = self.lease.as_mut().zip(self.run.clone()) else { return };
         let until = *renewals.borrow_and_update();

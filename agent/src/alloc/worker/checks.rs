@@ -1,4 +1,4 @@
-//! What the health checks of a run say, and what follows from it.
+//! Starts the health checks of a run and handles their results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::driver::Run;
 use crate::health::prober::{self, Finding, Question, Tell};
 use crate::ports;
 
-/// Findings of a health check that wait for the worker; a prober that is ahead waits.
+/// Capacity of the result channel of each probe. The prober waits when it is full.
 const FINDINGS_MAX: usize = 4;
 
 /// The health checks of one run.
@@ -31,7 +31,7 @@ impl Drop for Probes {
 }
 
 impl Worker {
-    /// Begins to ask a run. `ready`: it was when last looked at.
+    /// Starts the probes of a run. `ready` is its last known readiness.
     pub(super) fn probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
         let (end, started) = (CancellationToken::new(), self.ctx.env.clock.monotonic().saturating_sub(run.up()));
@@ -75,7 +75,7 @@ impl Worker {
         Some(findings)
     }
 
-    /// Where the program itself is to listen for a port of its copy.
+    /// Returns the port the program must listen on for an allocated host port.
     fn port_inside(&self, (name, host): &(String, u16)) -> u16 {
         match &self.spec.driver {
             Driver::Container(container) => container.inner_port(name, *host),

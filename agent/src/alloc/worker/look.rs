@@ -1,4 +1,5 @@
-//! What is looked at from time to time as a copy runs, because no event tells of it: lost output, changed limits, disk.
+//! Periodic checks of a running allocation for conditions that raise no event: dropped log lines, limit drift and disk
+//! usage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +16,21 @@ use crate::logs;
 use crate::ports;
 use crate::volumes;
 
-/// Output counts as being lost until nothing was lost for so many looks.
+/// Number of polls without dropped lines after which the log loss condition clears.
 const LOOKS_UNTIL_CALM: u32 = 6;
-/// What it has written is added up at each so many looks: that costs a walk through its files.
+/// Polls between disk usage checks, each of which walks the run's files.
 const LOOKS_FOR_DISK: u32 = 6;
-/// Pause between two measurements of its volumes, and how much longer than one of them it is at least.
+/// Minimum interval between volume measurements. The interval is also at least `VOLUME_CHECK_BACKOFF_FACTOR` times the
+/// duration of the last one.
 const VOLUMES_EVERY: Duration = Duration::from_secs(60);
 const VOLUMES_PAUSE: u32 = 100;
-/// Limits that somebody else has changed are noticed at each so many looks.
+/// Polls between checks for externally changed limits.
 const LOOKS_FOR_LIMITS: u32 = 3;
-/// Its output is packed at each so many looks.
+/// Polls between log compression passes.
 const LOOKS_FOR_LOGS: u32 = 12;
 
 impl Worker {
-    /// Is output being lost, or something else the driver can tell? Can it be given its limits by now?
+    /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
     pub(super) async fn look(&mut self) {
         self.look_at = self.ctx.env.clock.monotonic() + LOOK_EVERY;
         if self.unfit.is_some() {
@@ -40,7 +42,7 @@ impl Worker {
         let Some(run) = self.run.clone() else { return };
         match run.trouble() {
             Some(trouble) => self.running_reason = Some(trouble),
-            // What readiness says is told again by its next finding.
+            // The next readiness result restores the readiness reason.
             None if matches!(self.running_reason, Some(Reason::EngineDown { .. })) => {
                 self.running_reason = (!self.status.ready).then_some(Reason::Starting);
             }
@@ -87,7 +89,8 @@ impl Worker {
         }
     }
 
-    /// What does a copy listen on that is not ready? Its checks say the same thing only once, and it may begin to listen later.
+    /// Updates the listening ports of an allocation that is not ready. A probe reports the same failure only once, but
+    /// the program may start listening later.
     async fn look_at_ports(&mut self, run: Arc<dyn Run>) {
         if !matches!(self.running_reason, Some(Reason::NotReady { port: Some(_), .. })) {
             return;
@@ -101,10 +104,10 @@ impl Worker {
         }
     }
 
-    /// Packs what is no longer written to.
+    /// Compresses closed log segments.
     async fn tidy_logs(&mut self, attempt: u32) {
         let (alloc, run_dir, logs) = (self.alloc.id, self.alloc_dir().join(attempt.to_string()), self.spec.logs);
-        // Half of what a running attempt may have: the other half is what its runner keeps of itself.
+        // Use half of the attempt's log budget. The runner's own segments take the other half.
         let budget = Bytes(logs::retention::attempt_budget(logs.size).0 / 2);
         let age = logs.age.map(Span::as_duration);
         if let Some(Err(error)) = off_thread(move || logs::pack::tidy(&run_dir, budget, age)).await {
@@ -112,7 +115,8 @@ impl Worker {
         }
     }
 
-    /// Does it keep to the disk it asked for? Near the end of it people are told, beyond it starts anew with none used.
+    /// Enforces the disk limit. Usage near the limit is reported; usage above it restarts the allocation, which frees
+    /// the space.
     async fn look_at_disk(&mut self, run: Arc<dyn Run>) {
         let (limit, attempt) = (self.spec.placement.disk, run.attempt());
         let Some(used) = off_thread(move || run.disk_used()).await.flatten() else { return };
@@ -130,7 +134,7 @@ impl Worker {
         }
     }
 
-    /// What do its volumes hold, and may they hold more? A restart would help nothing: it is only told.
+    /// Measures volume usage. A full volume is only reported, because a restart would not help.
     async fn look_at_volumes(&mut self) {
         let (dir, alloc, spec) = (self.ctx.allocs_dir.clone(), Arc::clone(&self.alloc), Arc::clone(&self.spec));
         let began = self.ctx.env.clock.monotonic();
@@ -146,9 +150,9 @@ impl Worker {
     }
 }
 
-/// Whether it lives, but not where its limits hold; its group may even be gone. Blocking but short.
+/// Whether the process is alive but outside its cgroup, which may even have been removed. Blocks briefly.
 fn is_astray(run: &dyn Run) -> bool {
-    // In this order: one that has ended since is in no group either.
+    // Check liveness second: a process that has exited meanwhile is also in no cgroup.
     let is_out = !run.pids().contains(&run.pid());
     is_out && optimus_runner::start_time(run.pid()).is_some_and(|(_, state)| !matches!(state, 'Z' | 'X'))
 }

@@ -1,4 +1,4 @@
-//! The runs of a copy: begun and ended as its machine says, and what is left of them.
+//! Starts, stops and cleans up the runs of an allocation as its state machine directs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,14 +44,14 @@ impl Worker {
                         ask_to_stop(alloc, &*run, signal, grace).await;
                         failpoint::hit("agent.asked");
                     }
-                    // Beside us: its end, or its deadline, may come first.
+                    // Run the hook in a separate task: the run may exit, or its deadline pass, first.
                     Some(command) => {
                         let (argv, clock) = (command.argv(), Arc::clone(&self.ctx.env.clock));
                         let (detach, began) = (self.ctx.detach.clone(), clock.monotonic());
                         self.ctx.spawn("before-stop", async move {
                             let done = tokio::select! {
                                 done = exec(&*run, argv, grace.as_duration()) => done,
-                                () = detach.cancelled() => return, // the next agent begins anew
+                                () = detach.cancelled() => return, // the next agent repeats the stop
                             };
                             match done {
                                 Ok(ExecOutput { code: 0, .. }) => {}
@@ -83,7 +83,7 @@ impl Worker {
         }
     }
 
-    /// Gets what a start needs of others than the driver, its files and its lease, and starts.
+    /// Renders the config files and waits for the lease, if the run needs them, then starts the run through the driver.
     fn start(&self, attempt: u32) -> Starting {
         let (alloc, spec) = (Arc::clone(&self.alloc), Arc::clone(&self.spec));
         let request = StartRequest { alloc, spec, attempt, files: None, lease: None, given_up: self.given_up.clone() };
@@ -106,7 +106,7 @@ impl Worker {
                 Ok((made.map(Arc::new), lease))
             };
             let (files, lease) = tokio::select! {
-                biased; // told to stop before all is there: it runs elsewhere
+                biased; // a stop request wins: the replica now runs elsewhere
                 () = stop.cancelled() => Err(StartError::here(Reason::StopRequested)),
                 needed = needed => needed,
             }?;
@@ -123,7 +123,7 @@ impl Worker {
                 self.take_run(run, false);
                 failpoint::hit("agent.running");
                 self.feed(Event::Started { attempt }).await;
-                self.fit().await; // wanted otherwise while it started
+                self.fit().await; // the limits may have changed during the start
                 self.refresh().await;
             }
             Err(StartError { reason, elsewhere }) => {
@@ -139,11 +139,11 @@ impl Worker {
         }
     }
 
-    /// Takes charge of a live run: its facts, its health checks.
+    /// Adopts a live run: records its details and starts its health checks.
     pub(super) fn take_run(&mut self, run: Arc<dyn Run>, ready: bool) {
         self.attempt = run.attempt();
         self.has_run = true;
-        // People are told of the copy, not of what runs after its end.
+        // The status describes the workload, not its `after_stop` hook.
         let copy = self.over.is_none().then_some(&run);
         (self.status.pid, self.status.started_at) = (copy.map(|run| run.pid()), copy.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
@@ -175,7 +175,7 @@ impl Worker {
         self.end_of(attempt, attempt, ended).await;
     }
 
-    /// Notes how a run ended and lets the machine decide what follows; it goes on after `newest`.
+    /// Records how a run ended and lets the machine decide the next step. Attempt numbers continue after `newest`.
     pub(super) async fn end_of(&mut self, attempt: u32, newest: u32, ended: Ended) {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
         self.note_end(attempt, &ended).await;
@@ -186,7 +186,8 @@ impl Worker {
         self.clean_up(attempt);
     }
 
-    /// For those who are told of the copy. What ran after its end has only its output.
+    /// Stores the exit status and last log lines in the allocation's status. The `after_stop` hook leaves only its
+    /// logs.
     pub(super) async fn note_end(&mut self, attempt: u32, ended: &Ended) {
         if self.over.is_some() {
             return;
@@ -207,7 +208,8 @@ impl Worker {
         }
     }
 
-    /// Borrows nothing while it reads: what the worker polls is `Send` but not `Sync`.
+    /// Reads the last log lines of an attempt. The future does not borrow `self`, because the worker is `Send` but not
+    /// `Sync`.
     pub(super) fn last_lines(&self, attempt: u32) -> impl Future<Output = Vec<String>> + Send + use<> {
         let (dir, alloc) = (self.alloc_dir(), self.alloc.id);
         async move {
@@ -223,7 +225,7 @@ impl Worker {
     }
 }
 
-/// Signals a run; one that cannot be asked is killed, and the machine's deadline follows with the same.
+/// Sends the stop signal to a run, and kills the run if that fails. The machine's deadline also kills it later.
 async fn ask_to_stop(alloc: AllocId, run: &dyn Run, signal: i32, grace: Span) {
     if let Err(error) = run.stop(signal, grace).await {
         tracing::warn!(%alloc, error = %crate::ledger::chain(&error), "failed to ask a run to stop");
@@ -233,7 +235,7 @@ async fn ask_to_stop(alloc: AllocId, run: &dyn Run, signal: i32, grace: Span) {
     }
 }
 
-/// Number of a signal the spec may name; the spec's reader refuses others.
+/// Returns the number of a stop signal. The spec parser rejects signals that are not listed here.
 fn signal_number(name: &str) -> i32 {
     match name.strip_prefix("SIG").unwrap_or(name) {
         "INT" => libc::SIGINT,

@@ -1,21 +1,23 @@
-//! What runs before and beside the program of a container: in the same container, by the image's own shell.
+//! Runs `before` commands and sidecars in the workload's own container, using the image's shell.
 //!
-//! So it sees the files, ports and limits of the program, its output is in the same log, and it lives on without an agent as the
-//! program does. The script is always the same text; commands are its arguments, so none is read by a shell that is not one itself.
+//! They share the program's files, ports, limits and log, and like the program they survive an agent restart. The
+//! script text is constant and receives the commands as arguments, so only commands that are shell lines are parsed by
+//! a shell.
 
 use bollard::models::ImageConfig;
 use optimus_common::spec::{Container, Run, WorkloadSpec};
 
 const SCRIPT: &str = include_str!("around.sh");
-/// What an image needs for it.
+/// The shell that the image must provide.
 pub const SHELL: &str = "/bin/sh";
 
-/// Whether anything is to run beside the program.
+/// Whether the spec has `before` commands or sidecars.
 pub fn is_needed(spec: &WorkloadSpec) -> bool {
     !spec.inside.before.is_empty() || !spec.inside.sidecars.is_empty()
 }
 
-/// Entrypoint and arguments of a container that runs it all. `image`: what its image says of itself.
+/// Returns the entrypoint and arguments that run the sidecars, the `before` commands and the program. `image` is the
+/// image's own configuration.
 pub fn command(spec: &WorkloadSpec, container: &Container, image: Option<&ImageConfig>) -> (Vec<String>, Vec<String>) {
     let mut words = Vec::new();
     let mut add = |kind: &str, argv: Vec<String>| {
@@ -30,7 +32,7 @@ pub fn command(spec: &WorkloadSpec, container: &Container, image: Option<&ImageC
     (vec![SHELL.to_owned(), "-c".to_owned(), SCRIPT.to_owned(), "optimus".to_owned()], words)
 }
 
-/// The words its engine would start by itself.
+/// Returns the argv that the engine would run without the wrapper script.
 fn program(spec: &WorkloadSpec, container: &Container, image: Option<&ImageConfig>) -> Vec<String> {
     let Run::Argv(argv) = &spec.run else { return spec.run.argv() };
     let of_image = |words: fn(&ImageConfig) -> &Option<Vec<String>>| image.and_then(|image| words(image).clone()).unwrap_or_default();
@@ -65,7 +67,7 @@ mod tests {
         let (code, output) = run(|spec| {
             spec.inside.before = vec![words(&["echo", "a \"quoted\" `word`", "$(id)"]), Run::Shell("echo $((1 + 1))".into())];
             let ready = Some(words(&["test", "-e", &flag]));
-            // It ends: in a container the program would take it along.
+            // The sidecar exits by itself here; in a container it would die with the program.
             spec.inside.sidecars =
                 vec![Sidecar { name: "s".parse().unwrap(), run: Run::Shell(format!("touch {flag}; kill $PPID")), ready }];
         });

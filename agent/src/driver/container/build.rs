@@ -1,4 +1,4 @@
-//! Images that an engine builds, and images on their way from one engine to another.
+//! Builds images with a container engine, and transfers images between engines.
 
 use std::io;
 use std::path::Path;
@@ -17,16 +17,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::engine::{CALL_MAX, Engine, EngineError};
 use super::{ContainerDriver, repository_and_tag};
 
-/// Bytes read of a file at once.
+/// Size of each file read.
 const STEP: usize = 256 << 10;
 /// CFS period in microseconds.
 const PERIOD_USEC: i32 = 100_000;
-/// The container that holds a network, and its image with nothing in it.
+/// Name of the container that holds a build's network namespace, and of its empty image.
 const HOLDER: &str = "optimus-build-network";
-/// What images of another engine are called by their ids there.
+/// Repository for images imported from another engine, tagged with their id in that engine.
 const LENT: &str = "optimus-lent";
 
-/// The parts of a file, as a body of a request.
+/// Streams a file in chunks, as a request body.
 fn parts(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
     stream::try_unfold(file, |mut file| async move {
         let mut part = vec![0; STEP];
@@ -36,7 +36,8 @@ fn parts(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> 
     })
 }
 
-/// Builds the image `tag` of a context, a tar. What the engine prints goes to `say`; the error is the engine's last word.
+/// Builds the image `tag` from a tar context. Build output goes to `log`, and a failure carries the engine's final
+/// error message.
 pub async fn build_image(
     engine: &Engine,
     context: &Path,
@@ -47,8 +48,8 @@ pub async fn build_image(
     say: impl Fn(&str),
 ) -> Result<(), BuildError> {
     let up = engine.up()?;
-    // So that programs see what they may use; what holds them is the group that all steps are in. The interface knows no more than
-    // 2 GiB: beyond, 0 for no limit but that of the group.
+    // This limit only lets programs see how much memory they may use; the cgroup around all steps enforces it. The API
+    // accepts at most 2 GiB, so larger values become 0, which leaves only the cgroup's limit.
     let memory = if plan.memory > Bytes::mib(2048) { 0 } else { i32::try_from(plan.memory.0).unwrap_or(i32::MAX) };
     let options = BuildImageOptionsBuilder::default()
         .dockerfile(dockerfile)
@@ -72,14 +73,14 @@ pub async fn build_image(
             return Err(BuildError::Failed(error.message.unwrap_or_else(|| "the engine does not say why".into())));
         }
         if let Some(text) = stream.or(status) {
-            // What steps write to their error output comes in red.
+            // Strip the red color that the engine adds to stderr.
             say(&text.replace("\u{1b}[91m", "").replace("\u{1b}[0m", ""));
         }
     }
     Ok(())
 }
 
-/// Writes an image to a file, at most `most` of it.
+/// Exports an image to a file. Fails if it exceeds `size_max`.
 pub async fn save_image(engine: &Engine, image: &str, to: &Path, most: Bytes) -> Result<(), BuildError> {
     let up = engine.up()?;
     let mut file = tokio::fs::File::create(to).await?;
@@ -96,7 +97,7 @@ pub async fn save_image(engine: &Engine, image: &str, to: &Path, most: Bytes) ->
     Ok(file.flush().await?)
 }
 
-/// Has an engine take an image from a tar, and gives what it calls it.
+/// Loads an image from a tar stream and returns the engine's name for it.
 async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static) -> Result<String, BuildError> {
     let up = engine.up()?;
     let mut steps = std::pin::pin!(up.docker.import_image(ImportImageOptions::default(), body_try_stream(tar), None));
@@ -106,7 +107,7 @@ async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>>
         if let Some(error) = error_detail {
             return Err(BuildError::Failed(error.message.unwrap_or_default()));
         }
-        // `Loaded image: NAME`, and of one without a name `Loaded image ID: ID`.
+        // The line is `Loaded image: NAME`, or `Loaded image ID: ID` for an untagged image.
         if let Some((_, name)) = stream.as_deref().and_then(|said| said.strip_prefix("Loaded image")?.split_once(": ")) {
             name.trim().clone_into(&mut image);
         }
@@ -114,11 +115,11 @@ async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>>
     Ok(image)
 }
 
-/// Starts a container that does nothing but keep a network with nothing in it, which the steps of a build join. It sees the host's
-/// programs, to have one that sleeps. Gives its name and its process.
+/// Starts an idle container that holds an empty network namespace for the build steps to join. It mounts the host's
+/// binaries to get `sleep`. Returns its name and pid.
 pub async fn hold_network(engine: &Engine, resolver: &str, hosts: Vec<String>) -> Result<(&'static str, u32), BuildError> {
     let up = engine.up()?;
-    // An engine that was killed left its own.
+    // A killed engine leaves its stopped holder container behind.
     engine.call(CALL_MAX, |docker| async move { docker.prune_containers(None).await }).await?;
     let empty = CreateImageOptionsBuilder::default().from_src("-").repo(HOLDER).tag("1").build();
     let archive = bollard::body_full(vec![0; 1024].into());
@@ -151,7 +152,7 @@ pub async fn hold_network(engine: &Engine, resolver: &str, hosts: Vec<String>) -
 }
 
 impl ContainerDriver {
-    /// Has another engine find an image under `name` that this node's has, or can fetch.
+    /// Copies an image from this node's engine to the engine `to`, as `name`. Pulls the image first if necessary.
     pub async fn lend(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
         let (engine, images) = (&self.shared.engine, &self.shared.images);
         let up = engine.up()?;
@@ -179,17 +180,17 @@ async fn tag(engine: &Engine, image: String, name: &str) -> Result<(), BuildErro
 }
 
 impl super::Shared {
-    /// Has the engine take an image from a file, a tar.
+    /// Loads an image from a tar file into the engine.
     pub(super) async fn load_image(&self, from: &Path) -> Result<(), BuildError> {
         let file = tokio::fs::File::open(from).await?;
         load(&self.engine, parts(file)).await.map(drop)
     }
 }
 
-/// Why there is no image.
+/// Failure to build or transfer an image.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    /// What a step of the Dockerfile came to, or what is wrong in it.
+    /// A Dockerfile step failed, or the Dockerfile is invalid.
     #[error("{0}")]
     Failed(String),
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! From a spec to what the engine is asked to create. Pure.
+//! Pure translation of a workload spec into the engine's create request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ use crate::driver::environment::of_run;
 use crate::files::disk::Made;
 use crate::volumes::Used;
 
-/// Label that says which agent a container, image or volume belongs to. Without ours, nothing is ever touched.
+/// Label that names the agent that owns a container, image or volume. Objects without this agent's label are never
+/// touched.
 pub const OWNER_LABEL: &str = "optimus.owner";
 pub const ALLOC_LABEL: &str = "optimus.alloc";
 pub const ATTEMPT_LABEL: &str = "optimus.attempt";
@@ -26,40 +27,41 @@ pub const ATTEMPT_LABEL: &str = "optimus.attempt";
 const PERIOD_USEC: i64 = 100_000;
 /// The kernel's smallest quota.
 const QUOTA_MIN_USEC: i64 = 1000;
-/// Files the engine keeps of the output. It is a buffer for the time no agent is there; the log itself is ours.
+/// Number of log files the engine keeps. They only buffer output while no agent is running; the agent stores the real
+/// log.
 const LOG_FILES: u32 = 2;
 
-/// What a container is made with beside its spec.
+/// Inputs for creating a container that do not come from its spec.
 pub struct Surroundings<'a> {
-    /// This agent, for [`OWNER_LABEL`].
+    /// This agent's id, for [`OWNER_LABEL`].
     pub owner: &'a str,
     pub node: &'a str,
-    /// Our group the container goes below, if the engine lets us say.
+    /// Parent cgroup of the container, if the engine's cgroup driver allows setting one.
     pub cgroup_parent: Option<String>,
-    /// Devices it was given. The engine lets a container open no others.
+    /// Assigned devices. The engine denies access to all others.
     pub share: Share,
-    /// Volumes it sees.
+    /// Node volumes of the allocation.
     pub volumes: Vec<Used>,
-    /// The files that were made for it.
+    /// Rendered config files.
     pub files: Option<&'a Made>,
-    /// The payload of its run.
+    /// Payload file of a job run.
     pub payload: Option<PathBuf>,
-    /// Where it puts the log of its database down.
+    /// Directory where the workload deposits its database WAL segments.
     pub inbox: Option<PathBuf>,
-    /// What it cannot start without; see [`super::lease`].
+    /// Gate file without which the container cannot start; see [`super::lease`].
     pub gate: Option<PathBuf>,
-    /// What its image says of itself.
+    /// The image's own configuration.
     pub image: Option<ImageConfig>,
 }
 
-/// Where a container sees its files.
+/// Mount point of the config files.
 const FILES: &str = "/run/optimus";
-/// And the payload of its run.
+/// Mount point of the job run's payload.
 const PAYLOAD: &str = "/run/optimus-payload";
-/// And an exclusive one what lets it start.
+/// Mount point of an exclusive container's gate file.
 const GATE: &str = "/run/optimus-lease";
 
-/// Everything the engine is asked for.
+/// Builds the body of the create request.
 pub fn body(
     alloc: &DesiredAlloc,
     spec: &WorkloadSpec,
@@ -72,7 +74,7 @@ pub fn body(
             let (entrypoint, cmd) = around::command(spec, container, around.image.as_ref());
             (Some(entrypoint), Some(cmd))
         }
-        // The line is the user's own; an entrypoint before it would get it as arguments.
+        // Replace the entrypoint, which would otherwise receive the user's shell line as arguments.
         Run::Shell(line) => (Some(vec!["/bin/sh".to_owned(), "-c".to_owned()]), Some(vec![line.clone()])),
         Run::Argv(argv) => (container.entrypoint.clone(), (!argv.is_empty()).then(|| argv.clone())),
     };
@@ -103,7 +105,7 @@ fn publishes(container: &Container) -> bool {
     matches!(container.network, Network::Bridge | Network::Named(_))
 }
 
-/// Port inside and port of the host.
+/// Returns (container port, host port) pairs.
 fn inner_ports<'a>(alloc: &'a DesiredAlloc, container: &'a Container) -> impl Iterator<Item = (u16, u16)> + 'a {
     alloc.ports.iter().map(|(name, host)| (container.inner_port(name, *host), *host))
 }
@@ -123,11 +125,11 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         cpu_quota: Some(quota(resources)),
         cpu_shares: Some(shares(resources)),
         memory: Some(memory),
-        // As much again with swap as without: no swap.
+        // A swap limit equal to the memory limit disables swap.
         memory_swap: Some(memory),
         memory_reservation: (resources.memory_request < resources.memory_limit).then(|| bytes(resources.memory_request)),
         pids_limit: Some(i64::from(resources.pids)),
-        // Restarting is ours: the engine does not know of deployments, back-off or leases.
+        // The agent handles restarts: the engine knows nothing of deployments, backoff or leases.
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".to_owned()), config: Some(log) }),
         network_mode: Some(match &container.network {
@@ -148,16 +150,16 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
     }
 }
 
-/// What its processes are kept from, in the engine's words.
+/// Translates a sandbox level into the engine's security options.
 fn fence(sandbox: Sandbox) -> HostConfig {
     let security = |options: &[&str]| Some(options.iter().map(|option| (*option).to_owned()).collect());
     match sandbox {
-        // The engine has a filter of system calls and few capabilities by itself.
+        // By default the engine already applies a seccomp filter and drops most capabilities.
         Sandbox::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
         Sandbox::Strict => HostConfig {
             security_opt: security(&["no-new-privileges"]),
             cap_drop: security(&["ALL"]),
-            // Its volumes and a /tmp of its own are all it can write to.
+            // Only volumes and a private /tmp are writable.
             readonly_rootfs: Some(true),
             tmpfs: Some(HashMap::from([("/tmp".to_owned(), "mode=1777".to_owned())])),
             ..HostConfig::default()
@@ -166,7 +168,7 @@ fn fence(sandbox: Sandbox) -> HostConfig {
     }
 }
 
-/// A device under the path it has on the host, to read and write but not to make more of.
+/// Maps a device at its host path, with read and write access but no mknod.
 fn device(path: &str) -> DeviceMapping {
     DeviceMapping {
         path_on_host: Some(path.to_owned()),
@@ -175,7 +177,7 @@ fn device(path: &str) -> DeviceMapping {
     }
 }
 
-/// The limits of a container as it runs.
+/// Builds the request that changes the limits of a running container.
 pub fn update(resources: &Resources) -> ContainerUpdateBody {
     ContainerUpdateBody {
         cpu_period: Some(PERIOD_USEC),
@@ -189,7 +191,7 @@ pub fn update(resources: &Resources) -> ContainerUpdateBody {
     }
 }
 
-/// The cores a container was given, from its quota.
+/// Converts a CFS quota to millicores.
 pub fn cores(quota: i64) -> Millicores {
     Millicores(u32::try_from(quota * 1000 / PERIOD_USEC).unwrap_or(u32::MAX))
 }
@@ -198,7 +200,7 @@ fn quota(resources: &Resources) -> i64 {
     (i64::from(resources.cpu.0) * PERIOD_USEC / 1000).max(QUOTA_MIN_USEC)
 }
 
-/// As for processes: 1024 a core against its neighbours.
+/// Returns the CPU weight: 1024 shares per core, as for processes.
 fn shares(resources: &Resources) -> i64 {
     (i64::from(resources.cpu.0) * 1024 / 1000).clamp(2, 262_144)
 }
@@ -230,7 +232,7 @@ fn mount(alloc: &DesiredAlloc, mount: &Mount, around: &Surroundings<'_>) -> Engi
     }
 }
 
-/// A volume of the node, where the spec says it is seen; elsewhere a container cannot see it.
+/// Returns the bind mount for a node volume, or `None` if the spec gives it no mount path.
 fn volume(used: &Used) -> Option<EngineMount> {
     Some(EngineMount {
         target: Some(used.target.as_ref()?.display().to_string()),
@@ -250,7 +252,7 @@ fn read_only(source: &Path, target: String) -> EngineMount {
     }
 }
 
-/// The directory of its files, as new ones take the place of the old, and those that it sees at other places too.
+/// Mounts the config file directory, in which updates replace files, and each file that has its own target path.
 fn files(made: &Made) -> Vec<EngineMount> {
     let elsewhere =
         made.files.iter().filter_map(|file| Some(read_only(&made.dir.join(&file.name), file.at.as_ref()?.display().to_string())));
@@ -266,7 +268,8 @@ fn inbox(dir: &Path) -> EngineMount {
     }
 }
 
-/// The engine's name of a volume: its own for each project and environment, so that no stranger's is met by chance.
+/// Returns the engine's name for a volume. It is scoped to the project and environment, so that it cannot collide with
+/// another's.
 pub fn volume_name(alloc: &DesiredAlloc, name: &str) -> String {
     format!("optimus.{}.{}.{name}", alloc.key.project, alloc.key.environment)
 }
@@ -285,7 +288,8 @@ fn labels(alloc: &DesiredAlloc, attempt: u32, around: &Surroundings<'_>) -> Hash
     labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()
 }
 
-/// What a process gets too, but for what the image decides (`PATH`, `HOME`, `USER`). `PORT` is where it is to listen.
+/// Builds the same environment as for a process, except for the variables the image decides (`PATH`, `HOME`, `USER`).
+/// `PORT` is the port to listen on.
 fn environment(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, node: &str) -> BTreeMap<String, String> {
     let mut env = spec.env.clone();
     let variables = spec.secret_values.iter().filter(|(key, _)| spec.secrets.contains(*key));

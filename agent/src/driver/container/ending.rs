@@ -1,4 +1,5 @@
-//! How a container ended, from what the engine and our group say. Pure but for reading the group.
+//! Derives a container's exit reason from the engine's state and the agent's cgroup. Pure except for reading the
+//! cgroup.
 
 use bollard::models::{ContainerInspectResponse, ContainerStateStatusEnum as Status};
 use optimus_common::reason::{Exit, Oom, Reason};
@@ -7,10 +8,12 @@ use optimus_common::units::Bytes;
 
 use crate::isolation::Group;
 
-/// How it ended; unset while it runs. One that was created and never started has not run: [`Reason::ExitUnknown`].
+/// Returns the exit reason, or `None` while the container runs. A container that was created but never started yields
+/// [`Reason::ExitUnknown`].
 pub fn of(found: &ContainerInspectResponse, group: Option<&Group>, limit: Bytes) -> Option<Reason> {
     let usage = group.and_then(|g| g.usage().ok());
-    // v1 counts kills in the container's own group, which is gone by now; v2 in ours too.
+    // cgroup v1 counts OOM kills only in the container's own cgroup, which is gone by now. v2 also counts them in the
+    // parent.
     judge(found, usage.map(|u| u.oom_kills), usage.map(|u| Bytes(u.memory_peak)), limit)
 }
 
@@ -26,17 +29,17 @@ fn judge(found: &ContainerInspectResponse, kills: Option<u64>, peak: Option<Byte
     let kills = kills.unwrap_or(0).max(u64::from(state.oom_killed == Some(true)));
     let peak = peak.filter(|p| p.0 > 0).map_or(limit, |p| p.min(limit));
     let oom = (kills > 0).then_some(Oom { limit, peak, kills });
-    // The engine tells a signal as 128 + its number, which a program may also leave with: told as it is.
+    // The engine reports a signal as 128 + its number, which is also a valid exit code, so report the code unchanged.
     let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
     let exit = Exit { code, signal: None, oom, at, ran_for: Span(at.0.saturating_sub(started.0)) };
     Some(match oom {
-        // A child was killed and the main process left content: its own verdict counts.
+        // If only a child was OOM-killed and the main process exited with 0, the exit code wins.
         Some(oom) if code != Some(0) => Reason::OutOfMemory { exit, oom },
         _ => Reason::Exited { exit },
     })
 }
 
-/// A time of the engine. Its "never" is the year 1.
+/// Parses an engine timestamp. The engine uses year 1 for "never".
 pub fn time(text: Option<&str>) -> Option<Timestamp> {
     let at: jiff::Timestamp = text?.parse().ok()?;
     u64::try_from(at.as_millisecond()).ok().filter(|ms| *ms > 0).map(Timestamp)

@@ -1,11 +1,11 @@
-//! The container engine behind its socket: is it there, what is it, and every call to it with a deadline.
+//! Client for the container engine socket: availability, capabilities, and calls with timeouts.
 //!
 //! ```text
-//!  Down --(socket answers ping, version, info)--> Up --(a ping or a call finds nobody)--> Down
+//!  Down --(socket answers ping, version, info)--> Up --(a ping or a call gets no answer)--> Down
 //! ```
 //!
-//! A probe looks every few seconds, and at once when a call found nobody. An engine that is not there is a state that
-//! is told, never an error that hangs something.
+//! A probe runs every few seconds, and immediately after a call gets no answer. An unavailable engine is a reported
+//! state and never blocks a caller indefinitely.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -21,59 +21,60 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ledger::chain;
 
-/// Where engines listen when nobody says: Docker, then Podman.
+/// Default socket paths: Docker, then Podman.
 const SOCKETS: [&str; 3] = ["/run/docker.sock", "/var/run/docker.sock", "/run/podman/podman.sock"];
-/// How often the engine is asked whether it is there.
+/// Interval between engine probes.
 const PROBE_EVERY: Duration = Duration::from_secs(3);
-/// Longest wait for the answer of a probe.
+/// Timeout of a probe.
 const PROBE_MAX: Duration = Duration::from_secs(3);
-/// Longest wait for an engine to say what it is. Podman runs programs to find that out, and takes many seconds on a busy host.
+/// Timeout for the version and info calls. Podman runs programs to answer them, which takes many seconds on a busy
+/// host.
 const CONNECT_MAX: Duration = Duration::from_secs(60);
-/// The same while the start of the agent waits for it.
+/// Shorter connect timeout used while agent startup is waiting.
 const FIRST_CONNECT_MAX: Duration = Duration::from_secs(6);
-/// Longest wait for the answer of an ordinary call.
+/// Timeout of an ordinary call.
 pub const CALL_MAX: Duration = Duration::from_secs(15);
-/// Longest text of the engine in an error.
+/// Maximum length of an engine message quoted in an error.
 const TEXT_MAX: usize = 400;
 
-/// What the engine says of itself.
+/// Version and capabilities reported by the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EngineFacts {
-    /// `20.10.24`.
+    /// Engine version, such as `20.10.24`.
     pub version: String,
-    /// Version of the API that is spoken.
+    /// Negotiated API version.
     pub api: String,
-    /// Whether containers can be put into cgroups of ours.
+    /// Whether containers can be placed in the agent's cgroups.
     pub cgroupfs: bool,
-    /// Where it keeps images.
+    /// Directory where the engine stores images.
     pub root_dir: PathBuf,
-    /// Limits it says it cannot set, each with why.
+    /// Limits that the engine cannot set, each with the reason.
     pub unenforced: Vec<String>,
 }
 
-/// An engine that answered.
+/// Connection to a responsive engine.
 #[derive(Clone)]
 pub struct Up {
     pub docker: Docker,
     pub facts: Arc<EngineFacts>,
 }
 
-/// Whether it is there.
+/// Availability of the engine.
 #[derive(Clone)]
 pub enum State {
     Up(Up),
-    /// Why not, for people.
+    /// The engine is unavailable, with a user-facing reason.
     Down(String),
 }
 
-/// Why a call failed.
+/// Failure of an engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     #[error("the container engine does not answer: {0}")]
     Down(String),
     #[error("the container engine gave no answer within {0:?}")]
     Late(Duration),
-    /// It answered, and refused.
+    /// The engine responded with an error.
     #[error("{message}")]
     Refused { status: u16, message: String },
 }
@@ -82,15 +83,15 @@ impl EngineError {
     pub fn is_not_found(&self) -> bool {
         matches!(self, EngineError::Refused { status: 404, .. })
     }
-    /// It says nothing of the thing asked for, only of the engine.
+    /// Whether the error is about the engine's availability rather than the requested object.
     pub fn is_absence(&self) -> bool {
         matches!(self, EngineError::Down(_) | EngineError::Late(_))
     }
 }
 
-/// The engine. Shared by everything of the driver.
+/// Handle to the container engine, shared by the whole driver.
 pub struct Engine {
-    /// Told by the configuration; unset: the usual places.
+    /// Configured socket. If unset, the default paths are tried.
     socket: Option<PathBuf>,
     state: watch::Sender<State>,
     doubt: Notify,
@@ -98,7 +99,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Looks once, so that what comes next knows.
+    /// Creates the handle and probes once, so that the initial state is known.
     pub async fn open(socket: Option<PathBuf>, env: Env) -> Self {
         let state = watch::Sender::new(State::Down("not asked yet".to_owned()));
         let engine = Engine { socket, state, doubt: Notify::new(), env };
@@ -125,12 +126,12 @@ impl Engine {
             None => SOCKETS.iter().map(PathBuf::from).find(|s| s.exists()),
         }
     }
-    /// Whether there is any sign that this host is meant to have an engine.
+    /// Whether a socket is configured or exists, which means this host should have an engine.
     pub fn expected(&self) -> bool {
         self.socket().is_some()
     }
 
-    /// Waits until it is there.
+    /// Waits until the engine is available.
     pub async fn until_up(&self) -> Up {
         let mut changes = self.changes();
         loop {
@@ -142,7 +143,7 @@ impl Engine {
             }
         }
     }
-    /// Waits until it is gone.
+    /// Waits until the engine is unavailable.
     pub async fn until_down(&self) {
         let mut changes = self.changes();
         while matches!(&*changes.borrow_and_update(), State::Up(_)) {
@@ -152,7 +153,7 @@ impl Engine {
         }
     }
 
-    /// One call, at most `longest`.
+    /// Makes one API call with a timeout.
     pub async fn call<T, F>(&self, longest: Duration, work: impl FnOnce(Docker) -> F) -> Result<T, EngineError>
     where
         F: Future<Output = Result<T, Error>>,
@@ -168,7 +169,7 @@ impl Engine {
         }
     }
 
-    /// What it says of a container.
+    /// Inspects a container.
     pub async fn inspect(&self, name: &str) -> Result<ContainerInspectResponse, EngineError> {
         let name = name.to_owned();
         let inspect = |docker: Docker| async move {
@@ -180,7 +181,7 @@ impl Engine {
         self.call(CALL_MAX, inspect).await
     }
 
-    /// Tells a refusal from an engine that is not there; the latter is looked into at once.
+    /// Distinguishes an error response from an unavailable engine. The latter triggers an immediate probe.
     pub fn judge(&self, error: Error) -> EngineError {
         match error {
             Error::DockerResponseServerError { status_code, message } => {
@@ -207,7 +208,7 @@ impl Engine {
         }
     }
 
-    /// Asks for ever whether it is there.
+    /// Probes the engine periodically until `end` is cancelled.
     pub async fn watch(&self, end: CancellationToken) {
         let probes = async {
             loop {
@@ -246,7 +247,7 @@ impl Engine {
                 true
             }
             (State::Down(before), Err(why)) => {
-                *before = why; // no change worth a wake-up
+                *before = why; // only the reason changed, so do not notify
                 false
             }
             (state, Err(why)) => {
@@ -259,7 +260,7 @@ impl Engine {
 }
 
 async fn connect(socket: &Path) -> Result<Up, Error> {
-    // Its own limit must not cut a pull short: ours are around every call.
+    // Set the client's own timeout high enough for any pull. Each call has a separate timeout.
     const CLIENT_MAX_SECS: u64 = 3700;
     let docker = Docker::connect_with_unix(&socket.display().to_string(), CLIENT_MAX_SECS, bollard::API_DEFAULT_VERSION)?;
     let docker = docker.negotiate_version().await?;
@@ -280,7 +281,7 @@ async fn connect(socket: &Path) -> Result<Up, Error> {
     Ok(Up { docker, facts: Arc::new(facts) })
 }
 
-/// Podman has states of containers that Docker's API does not know.
+/// Parses an inspect response after mapping Podman-only container states to Docker's.
 fn in_dockers_words(json: &str) -> Result<ContainerInspectResponse, Error> {
     let mut found: serde_json::Value = serde_json::from_str(json)?;
     if let Some(status) = found.pointer_mut("/State/Status") {
@@ -296,7 +297,7 @@ fn in_dockers_words(json: &str) -> Result<ContainerInspectResponse, Error> {
     Ok(serde_json::from_value(found)?)
 }
 
-/// At most [`TEXT_MAX`] bytes, on one line.
+/// Collapses `text` to one line of at most [`TEXT_MAX`] bytes.
 pub fn short(text: &str) -> String {
     let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if text.len() > TEXT_MAX {
@@ -319,7 +320,7 @@ mod tests {
     use super::*;
     use crate::testing::test_env;
 
-    /// Waits a tenth of what it is told to.
+    /// A clock that sleeps for a tenth of the requested time.
     struct Hurried(Arc<dyn Clock>);
 
     impl Clock for Hurried {

@@ -1,4 +1,4 @@
-//! A command inside a container, by the engine's own way.
+//! Executes a command inside a container through the engine's exec API.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,11 +17,12 @@ use super::engine::CALL_MAX;
 use super::run::ContainerRun;
 use crate::attach::command::{Command, Input, Left, Output};
 
-/// Pause between two looks whether it has left; it doubles. Most often the end of its output is its end.
+/// Initial interval for polling whether the command has exited; it doubles each time. Usually the command has exited by
+/// the time its output ends.
 const LOOK_FIRST: Duration = Duration::from_millis(10);
 const LOOK_MAX: Duration = Duration::from_millis(500);
 
-/// One command. Dropped before its end, it is killed.
+/// One exec instance. Dropping it before it exits kills the command.
 struct Exec {
     run: Arc<ContainerRun>,
     id: String,
@@ -38,7 +39,8 @@ impl Drop for Exec {
 }
 
 impl Exec {
-    /// The engine has no order for it. The number it tells is of the host; that it is of this container its group says.
+    /// Signals the command directly, because the engine has no API for it. The engine reports a host pid, and cgroup
+    /// membership confirms that it belongs to this container.
     async fn signal(&self, signal: i32) {
         let id = self.id.clone();
         let found = self.run.engine.call(CALL_MAX, |docker| async move { docker.inspect_exec(&id).await }).await;
@@ -47,15 +49,16 @@ impl Exec {
         let (Some(main), Some(group)) = (main, &self.run.group) else { return };
         let members = group.pids().into_iter().filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let session = rustix::process::getsid(Some(main)).unwrap_or(main);
-        // A signal is for the command; its end takes along all of its session.
+        // A signal goes to the command only, but SIGKILL goes to its whole session.
         let meant = members.filter(|&pid| pid == main || signal == libc::SIGKILL && rustix::process::getsid(Some(pid)) == Ok(session));
         for pid in meant {
-            // SAFETY: the numbers of signals are checked where they are read.
-            let _ = rustix::process::kill_process(pid, unsafe { Signal::from_raw_unchecked(signal) }); // gone is as good
+            // SAFETY: signal numbers are validated where they are parsed.
+            let _ = rustix::process::kill_process(pid, unsafe { Signal::from_raw_unchecked(signal) }); // the process may already be gone
         }
     }
 
-    /// Whoever gave it up may have done so while the engine was starting it: then it is running only in a moment.
+    /// Kills the command. Polls for a while, because the caller may have cancelled while the engine was still starting
+    /// it.
     async fn kill(&self) {
         let (mut pause, mut waited) = (LOOK_FIRST, Duration::ZERO);
         while waited < CALL_MAX {
@@ -64,7 +67,7 @@ impl Exec {
             match found {
                 Ok(found) if found.running == Some(true) => self.signal(libc::SIGKILL).await,
                 Ok(found) if found.exit_code.is_none() => {}
-                Ok(_) | Err(_) => return, // it has ended, or its container has
+                Ok(_) | Err(_) => return, // the command or its container has exited
             }
             self.run.env.clock.sleep(pause).await;
             waited += pause;
@@ -144,10 +147,10 @@ impl Exec {
                         to_command = None;
                     }
                 }
-                // A terminal has no end; this is what a person would press.
+                // A terminal has no EOF, so send Ctrl-D.
                 (Input::End, Some(pipe)) if terminal => drop(pipe.write_all(&[4]).await),
                 (Input::End, Some(pipe)) => {
-                    let _ = pipe.shutdown().await; // it had ended by itself
+                    let _ = pipe.shutdown().await; // the command may already have exited
                     to_command = None;
                 }
                 (Input::Resize(size), _) if terminal => self.resize(size).await,

@@ -1,7 +1,7 @@
-//! Images: fetched once for all copies that want them, and deleted again when the disk fills.
+//! Image pulls, shared by all allocations that need the image, and garbage collection when the disk fills.
 //!
-//! What we fetched stands in a ledger of ours (`images.json`). Only what stands there is ever deleted, and only as long
-//! as it is still what we fetched; an image somebody else brought, tagged or uses stays.
+//! Pulled images are recorded in a ledger (`images.json`). Only images in the ledger are deleted, and only if they are
+//! unchanged. An image that something else pulled, tagged or uses is kept.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,23 +22,23 @@ use super::{login, record};
 use crate::driver::StartError;
 
 const LEDGER_FILE: &str = "images.json";
-/// Most images fetched at a time.
+/// Maximum number of concurrent pulls.
 const PULLS_MAX: usize = 3;
-/// Most images the ledger holds; the least recently used is forgotten, and then kept for ever.
+/// Maximum number of ledger entries. The least recently used entry is evicted, and its image is then never deleted.
 const IMAGES_MAX: usize = 2000;
-/// How often a long fetch is told of.
+/// Interval between progress logs for a long pull.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// A later use is noted at most this often.
+/// Minimum interval between updates of an image's last-used time.
 const NOTE_USE_EVERY_MS: u64 = 60_000;
 
-/// When images are deleted.
+/// Thresholds for image garbage collection.
 #[derive(Debug, Clone, Copy)]
 pub struct Marks {
-    /// Share of the engine's disk in use, in percent, from which on images go.
+    /// Usage of the engine's disk, in percent, at which deletion starts.
     pub high: u8,
-    /// And down to which.
+    /// Usage, in percent, below which deletion stops.
     pub low: u8,
-    /// One used since is kept: its copy may be about to start.
+    /// Images used within this period are kept, because an allocation may be about to start from them.
     pub unused_for: Duration,
 }
 
@@ -48,7 +48,7 @@ impl Default for Marks {
     }
 }
 
-/// An image we fetched.
+/// An image that the agent pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Fetched {
     reference: String,
@@ -62,7 +62,7 @@ struct Ledger {
     images: Vec<Fetched>,
 }
 
-/// The images of this node's engine, as far as they are ours.
+/// The images in this node's engine that the agent manages.
 pub struct Images {
     engine: Arc<Engine>,
     /// Holds the ledger.
@@ -71,12 +71,12 @@ pub struct Images {
     env: Env,
     ledger: Mutex<Ledger>,
     pulls: Semaphore,
-    /// One fetch of an image at a time; the copies that wait for it then find it.
+    /// Per-image locks that serialize pulls. Waiting allocations then find the image present.
     one_each: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Images {
-    /// Reads the ledger; one that cannot be read means that nothing is ours. Blocking.
+    /// Reads the ledger. If it is unreadable, no image counts as managed. Blocking.
     pub fn open(engine: Arc<Engine>, data_dir: &Path, env: Env) -> Self {
         let ledger = match record::read(data_dir, LEDGER_FILE) {
             Ok(ledger) => ledger.unwrap_or_default(),
@@ -100,12 +100,12 @@ impl Images {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes sure that the engine has the image as the policy says.
+    /// Ensures that the engine has the image, according to the pull policy.
     pub async fn ensure(&self, container: &Container) -> Result<(), StartError> {
         let image = &container.image;
         let lock = {
             let mut all = self.one_each.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, lock| Arc::strong_count(lock) > 1); // nobody waits for the others
+            all.retain(|_, lock| Arc::strong_count(lock) > 1); // drop locks that no one holds or waits for
             Arc::clone(all.entry(image.clone()).or_default())
         };
         let _one = lock.lock().await;
@@ -187,7 +187,7 @@ impl Images {
             }
             Ok(())
         };
-        // Dropping the request makes the engine give up the fetch.
+        // Dropping the request makes the engine cancel the pull.
         match self.engine.within(longest, work).await {
             Some(done) => done,
             None => {
@@ -206,7 +206,7 @@ impl Images {
         self.save(&ledger);
     }
 
-    /// An image that was built, here or on another node, is ours to delete once it is long unused.
+    /// Records an image built on this or another node, so that it is deleted after it has been unused for long.
     pub(super) async fn note_made(&self, image: &str) -> Result<(), EngineError> {
         if let Some(id) = self.id_of(image).await? {
             self.note_fetched(image, None, id);
@@ -214,7 +214,7 @@ impl Images {
         Ok(())
     }
 
-    /// Ours unless the engine had something under this name that is not.
+    /// Records a pulled image, unless the engine already had an unmanaged image under this name.
     fn note_fetched(&self, reference: &str, before: Option<&str>, id: String) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger();
@@ -231,15 +231,16 @@ impl Images {
         self.save(&ledger);
     }
 
-    /// Under the lock, so that what is newer is written last. Small; a failure costs an image that is kept for ever.
+    /// Writes the ledger, which is small, under the lock so that the newest state is written last. A failure only means
+    /// that an image is never deleted.
     fn save(&self, ledger: &Ledger) {
         if let Err(error) = record::write(&self.dir, LEDGER_FILE, ledger) {
             tracing::warn!(%error, "failed to write the list of fetched images");
         }
     }
 
-    /// Deletes images of ours, the least recently used first, if the engine's disk is fuller than the high mark, until
-    /// it is below the low one. How many are gone.
+    /// If the engine's disk usage is above the high watermark, deletes managed images, least recently used first, until
+    /// it is below the low watermark. Returns the number deleted.
     pub async fn collect(&self, marks: Marks) -> usize {
         let Ok(up) = self.engine.up() else { return 0 };
         let root = up.facts.root_dir.clone();
@@ -276,13 +277,13 @@ impl Images {
         gone
     }
 
-    /// False: it is not ours any more.
+    /// Deletes an image. Returns false if the agent no longer manages it.
     async fn delete(&self, image: &Fetched) -> Result<bool, EngineError> {
         let by_name = self.id_of(&image.reference).await?;
         let name = if by_name.as_deref() == Some(&image.id) {
             image.reference.clone()
         } else {
-            // The name is another image's by now. This one is deleted only if nobody gave it a name.
+            // The name now refers to another image. Delete this one only if it has no tags.
             let id = image.id.clone();
             match self.engine.call(CALL_MAX, |docker| async move { docker.inspect_image(&id).await }).await {
                 Ok(found) if found.repo_tags.as_ref().is_none_or(Vec::is_empty) => image.id.clone(),

@@ -1,4 +1,5 @@
-//! The lease of an exclusive container. Its engine knows none: a runner beside it, the keeper, kills it in time, with an agent or without.
+//! Lease enforcement for exclusive containers. The engine knows nothing of leases, so a separate runner process, the
+//! watchdog, kills the container at expiry even if the agent is down.
 
 use std::fs::File;
 use std::future::pending;
@@ -17,24 +18,26 @@ use crate::driver::process::supervisor::{self, Found};
 use crate::driver::{Ended, Run, StartError, StartRequest, process};
 use crate::manager::make_dir;
 
-/// The keeper's own directory, in that of the run.
+/// The watchdog's directory, inside the run directory.
 const DIR: &str = "lease";
-/// What fails if there can be no keeper.
+/// Name of the start step that fails if the watchdog cannot start.
 pub(super) const STEP: &str = "have its lease kept";
-/// Exit status by which engines tell of SIGKILL.
+/// Exit status that engines report for SIGKILL.
 const KILLED: i32 = 128 + libc::SIGKILL;
-/// Longest time until an engine knows that a container has ended, and how often it is asked.
+/// Maximum time for the engine to notice that a container has exited, and the polling interval meanwhile.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
+/// The runner process that enforces a container's lease.
 pub(super) enum Keeper {
     Lives(Arc<dyn Run>),
-    /// It had left when this agent came, for this reason.
+    /// The watchdog had already exited, for this reason, when this agent started.
     Left(Reason),
 }
 
 impl Keeper {
-    /// Waits until it leaves, and tells why: [`Reason::LeaseEnded`], [`Reason::Exited`] if it was told to, or it was killed itself.
+    /// Waits for the watchdog to exit and returns the reason: [`Reason::LeaseEnded`], [`Reason::Exited`] if it was told
+    /// to stop, or another reason if it was killed.
     pub async fn left(&self) -> Reason {
         match self {
             Keeper::Lives(run) => run.wait().await.reason,
@@ -42,7 +45,7 @@ impl Keeper {
         }
     }
 
-    /// Tells it to leave, with whatever there is of the container.
+    /// Stops the watchdog, which also kills what remains of the container.
     pub async fn end(&self) -> Reason {
         if let Keeper::Lives(run) = self
             && let Err(error) = run.kill().await
@@ -53,7 +56,8 @@ impl Keeper {
     }
 }
 
-/// How a container ended whose keeper left for this reason: its engine tells that it was killed, and not why.
+/// Refines a container's exit reason with its watchdog's. The engine reports that the container was killed, but not
+/// why.
 pub(super) fn judge(ended: Ended, keeper: &Reason) -> Ended {
     match ended.reason {
         Reason::Exited { exit } if exit.code == Some(KILLED) && matches!(keeper, Reason::LeaseEnded { .. }) => {
@@ -63,19 +67,21 @@ pub(super) fn judge(ended: Ended, keeper: &Reason) -> Ended {
     }
 }
 
-/// What the container mounts, and cannot start without once the keeper has taken it away.
+/// Returns the path of the gate file. The container mounts it, so it cannot start once the watchdog has removed the
+/// file.
 pub(super) fn gate(run_dir: &Path) -> PathBuf {
     run_dir.join(DIR).join(GATE)
 }
 
-/// Blocking.
+/// Creates the gate file. Blocking.
 pub(super) fn make_gate(run_dir: &Path) -> io::Result<()> {
     make_dir(&run_dir.join(DIR))?;
     File::create(gate(run_dir)).map(drop)
 }
 
 impl Shared {
-    /// Has the lease kept of a container that is made and not started. `id`: the engine's. Unset: it needs none.
+    /// Starts the watchdog for a container that is created but not started. `id` is the engine's container id. Returns
+    /// `None` if the run needs no lease.
     pub(super) async fn keep_lease(&self, request: &StartRequest, id: &str) -> Result<Option<Keeper>, StartError> {
         let Some(lease) = request.lease.clone() else { return Ok(None) };
         if !rustix::process::geteuid().is_root() {
@@ -94,7 +100,8 @@ impl Shared {
         Ok(Some(Keeper::Lives(run)))
     }
 
-    /// Passes renewals on while a container starts: who does it later has no run yet. Never comes to an end.
+    /// Forwards lease renewals while the container starts, since the worker can only do so once it has a run. Never
+    /// returns.
     pub(super) async fn renew_as_it_starts<T>(&self, request: &StartRequest) -> T {
         let Some(mut renewals) = request.lease.clone() else { return pending().await };
         let dir = self.run_dir(request.alloc.id, request.attempt).join(DIR);
@@ -108,7 +115,8 @@ impl Shared {
         pending().await
     }
 
-    /// Whether its keeper finds a container that was started, or it has ended by itself, which its engine may know a moment later.
+    /// Whether the watchdog can find the processes of a started container. Also true if the container has already
+    /// exited, which the engine may report slightly later.
     pub(super) async fn is_in_reach(&self, name: &str, id: &str, pid: u32) -> bool {
         let until = self.env.clock.monotonic() + NOTICED_WITHIN;
         loop {
@@ -124,7 +132,7 @@ impl Shared {
         }
     }
 
-    /// The keeper of an attempt of before; unset: it had no lease.
+    /// Recovers the watchdog of an existing attempt. Returns `None` if the attempt had no lease.
     pub(super) async fn find_keeper(&self, alloc: AllocId, attempt: u32) -> Option<Keeper> {
         let dir = self.run_dir(alloc, attempt).join(DIR);
         let at = dir.clone();

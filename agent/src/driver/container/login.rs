@@ -1,6 +1,6 @@
-//! Registry logins of this node: `<data>/registry-auth/NAME.json`.
+//! Registry credentials of this node: `<data>/registry-auth/NAME.json`.
 //!
-//! A spec names one and never holds it. The file must be readable by its owner alone.
+//! A spec refers to a login by name and never contains it. The file must be readable only by its owner.
 
 use std::fs;
 use std::io::Read;
@@ -10,7 +10,7 @@ use std::path::Path;
 use bollard::auth::DockerCredentials;
 use serde::Deserialize;
 
-/// Longest file read.
+/// Maximum file size read.
 const FILE_MAX: u64 = 64 << 10;
 
 #[derive(Deserialize)]
@@ -21,7 +21,7 @@ struct Login {
     identity_token: Option<String>,
 }
 
-/// Reads a login for the registry of `image`. The error is for people and holds nothing secret. Blocking.
+/// Reads a login for the registry of `image`. The error is a user-facing message and contains no secrets. Blocking.
 pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, String> {
     let path = dir.join(format!("{name}.json"));
     let shown = path.display();
@@ -34,7 +34,7 @@ pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, St
     }
     let mut bytes = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|e| format!("the registry login {shown}: {e}"))?;
-    // Its error would quote the text.
+    // Do not include the parser's error, which would quote the file.
     let login: Login = serde_json::from_slice(&bytes).map_err(|e| {
         format!("the registry login {shown} is not what is expected (username and password, or identity_token) at line {}", e.line())
     })?;
@@ -46,7 +46,7 @@ pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, St
     Ok(DockerCredentials { username, password, identitytoken: identity_token, serveraddress, ..DockerCredentials::default() })
 }
 
-/// The registry an image comes from, as engines read references.
+/// Returns the registry host of an image reference, following the engines' rules.
 pub fn registry_of(image: &str) -> &str {
     match image.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
@@ -54,7 +54,8 @@ pub fn registry_of(image: &str) -> &str {
     }
 }
 
-/// Repository and tag (or digest) of a reference, for a pull: without one the engine would fetch every tag.
+/// Splits a reference into repository and tag (or digest). The tag defaults to `latest`, because a pull without one
+/// fetches every tag.
 pub fn repository_and_tag(image: &str) -> (&str, &str) {
     if let Some((repository, digest)) = image.split_once('@') {
         return (repository, digest);

@@ -1,13 +1,14 @@
-//! The container driver: Docker Engine, or what speaks its API, through its socket.
+//! The container driver, which talks to Docker Engine or a compatible API over its socket.
 //!
-//! [`engine`] knows whether it is there, [`create`] what it is asked for, [`images`] fetches and deletes, [`run`] is the
-//! live container, [`output`] its log. One container for each attempt, `optimus-<alloc>-<attempt>`, labelled with this
-//! agent's own id: nothing without that label is ever touched. Where the engine lets us say (cgroupfs), it is below a
-//! group of ours, `<owner>-containers/<alloc>.<attempt>`, which holds the limits, counts and kills as for processes.
+//! [`engine`] tracks engine availability, [`create`] builds the create request, [`images`] pulls and deletes images,
+//! [`run`] supervises a live container, and [`output`] stores its logs. Each attempt has one container,
+//! `optimus-<alloc>-<attempt>`, labelled with this agent's id. Containers without that label are never touched. If the
+//! engine's cgroup driver allows it (cgroupfs), the container runs under the agent's cgroup
+//! `<owner>-containers/<alloc>.<attempt>`, which provides limits, accounting and killing as for processes.
 //!
-//! The engine may be away at any time. What is known then stands in the run directory ([`record`]), and what could not
-//! be removed is removed later ([`sweep`]). An exclusive copy has somebody beside it who keeps its [`lease`]. An OCI runtime
-//! without an engine would be another driver beside this one.
+//! The engine can become unavailable at any time. The last known state is stored in the run directory ([`record`]), and
+//! failed removals are retried later ([`sweep`]). An exclusive allocation has a watchdog that enforces its [`lease`].
+//! An OCI runtime without an engine would be a separate driver.
 
 mod around;
 pub mod build;
@@ -59,19 +60,19 @@ use crate::artifacts::Artifacts;
 use crate::isolation::{Group, group_of};
 use crate::logs::segments;
 
-/// Most containers made at a time: the engine does not get faster by more.
+/// Maximum number of concurrent container starts. More do not make the engine faster.
 const STARTS_MAX: usize = 16;
-/// How often the disk is looked at for images that may go.
+/// Interval between image garbage collection passes.
 const IMAGES_EVERY: Duration = Duration::from_secs(600);
-/// Longest wait for our own tasks at the end.
+/// Maximum wait for the driver's own tasks at shutdown.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
-/// What the driver is told of its node.
+/// Node settings for the container driver.
 #[derive(Debug, Clone)]
 pub struct ContainerConfig {
-    /// The engine's socket; unset: the usual places.
+    /// Engine socket. If unset, the standard locations are tried.
     pub socket: Option<PathBuf>,
-    /// The agent's own directory: ledger of images, logins, this agent's id.
+    /// The agent's data directory, which holds the image ledger, registry logins and the agent's id.
     pub data_dir: PathBuf,
     /// Holds `<alloc>/<attempt>/`; an absolute path.
     pub allocs_dir: PathBuf,
@@ -80,13 +81,13 @@ pub struct ContainerConfig {
     pub allow_unenforced: bool,
     /// The node's name, for `OPTIMUS_NODE`.
     pub node: String,
-    /// Name of the agent's cgroup directory; that of containers stands beside it.
+    /// Name of the agent's parent cgroup. The parent cgroup of containers is its sibling.
     pub cgroup_owner: String,
-    /// What the node offers.
+    /// Devices that the node offers.
     pub devices: crate::devices::Devices,
     /// Holds the volumes; an absolute path.
     pub volumes_dir: PathBuf,
-    /// Images that nodes built come from here.
+    /// Source of images that were built by cluster nodes.
     pub artifacts: Arc<Artifacts>,
 }
 
@@ -98,7 +99,7 @@ pub struct ContainerDriver {
 
 struct Shared {
     config: ContainerConfig,
-    /// This agent, on labels.
+    /// This agent's id, used in container labels.
     owner: String,
     engine: Arc<Engine>,
     images: Images,
@@ -111,7 +112,8 @@ struct Shared {
 }
 
 impl ContainerDriver {
-    /// Looks for the engine, at most some seconds. Without one, starts are refused until it comes.
+    /// Creates the driver and probes for the engine for at most a few seconds. Starts are rejected until an engine is
+    /// available.
     pub async fn new(config: ContainerConfig, env: Env) -> io::Result<Self> {
         let owner = owner_id(&config.data_dir, &env)?;
         let engine = Arc::new(Engine::open(config.socket.clone(), env.clone()).await);
@@ -145,24 +147,24 @@ impl ContainerDriver {
         Ok(driver)
     }
 
-    /// Told when the engine comes or goes.
+    /// Subscribes to changes in engine availability.
     pub fn changes(&self) -> watch::Receiver<State> {
         self.shared.engine.changes()
     }
 
-    /// Whether the engine answers; unset: it does not, and this host shows no sign of one.
+    /// Whether the engine responds. Returns `None` if it does not and the host shows no sign of having one.
     pub fn is_there(&self) -> Option<bool> {
         let engine = &self.shared.engine;
         let is_up = matches!(engine.state(), State::Up(_));
         (is_up || engine.expected()).then_some(is_up)
     }
 
-    /// Deletes images of ours as the marks say; how many.
+    /// Deletes images that the agent pulled, according to the watermarks. Returns the number deleted.
     pub async fn collect_images(&self, marks: Marks) -> usize {
         self.shared.images.collect(marks).await
     }
 
-    /// Ends everything of the driver but the containers.
+    /// Stops the driver's tasks and leaves the containers running.
     pub async fn close(&self) {
         self.shared.close.cancel();
         self.shared.tasks.close();
@@ -172,7 +174,7 @@ impl ContainerDriver {
         }
     }
 
-    /// Removes every container of ours and the cgroup directory.
+    /// Removes all of this agent's containers and their parent cgroup.
     pub async fn remove_all(&self) {
         self.shared.remove_everything().await;
         let shared = Arc::clone(&self.shared);
@@ -191,7 +193,7 @@ fn cgroup_owner(config: &ContainerConfig) -> String {
     format!("{}-containers", config.cgroup_owner)
 }
 
-/// The id of this agent on labels, made once for each data directory.
+/// Returns this agent's id for container labels. It is generated once per data directory.
 fn owner_id(data_dir: &Path, env: &Env) -> io::Result<String> {
     const FILE: &str = "container-owner";
     match record::read::<String>(data_dir, FILE) {
@@ -208,7 +210,7 @@ impl Shared {
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
     }
-    /// A loop for as long as the driver is there.
+    /// Spawns a loop that is kept running until the driver closes.
     fn keep<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, name: &'static str, run: impl Fn(Arc<Self>) -> F + Send + 'static) {
         let (shared, with) = (Arc::clone(self), Arc::clone(self));
         let begin = move || run(Arc::clone(&with));
@@ -231,7 +233,7 @@ impl Shared {
         labels.and_then(|l| l.get(create::OWNER_LABEL)).is_some_and(|owner| *owner == self.owner)
     }
 
-    /// Takes charge of a container that runs.
+    /// Starts supervising a running container.
     fn live(self: &Arc<Self>, run: Live, store: Store) -> Arc<dyn Run> {
         let Live { alloc, attempt, record, group, memory_limit, up, held, keeper } = run;
         let started = self.env.clock.monotonic().saturating_sub(up);
@@ -262,7 +264,7 @@ impl Shared {
         Arc::new(Handle(run))
     }
 
-    /// The newest attempt that has something to tell.
+    /// Recovers the newest attempt that left a container or an exit record.
     async fn recover(self: Arc<Self>, alloc: AllocId) -> Option<Recovered> {
         let dir = alloc_dir(&self.config.allocs_dir, alloc);
         let attempts = segments::attempts(&dir).unwrap_or_default();
@@ -303,12 +305,13 @@ impl Shared {
                 tracing::error!(%alloc, container = record.name, "a container has the name of ours and not our label: it is left alone");
                 Found::Ended(Reason::ExitUnknown { what: "another container has taken its name".to_owned() })
             }
-            // Cut off before the engine made it. Not one that ran: its end would stand there, or the container.
+            // Interrupted before the engine created the container. Had it run, an exit record or the container would
+            // exist.
             Err(error) if error.is_not_found() && !record.started => Found::Nothing,
             Err(error) if error.is_not_found() => {
                 Found::Ended(Reason::ExitUnknown { what: "its container was removed, and not by Optimus".to_owned() })
             }
-            // Nothing can be known now. That it runs is what must be supposed: a second one would be worse.
+            // The state is unknown. Assume the container is running, because starting a second one would be worse.
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "the engine cannot be asked for a container; it counts as running until it can");
                 self.suppose_alive(alloc, attempt, record).await
@@ -319,7 +322,7 @@ impl Shared {
     async fn take_up(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord, found: ContainerInspectResponse) -> Found {
         let state = found.state.clone().unwrap_or_default();
         if state.status == Some(bollard::models::ContainerStateStatusEnum::CREATED) {
-            // Cut off between making and starting it.
+            // Interrupted between create and start.
             self.remove_attempt(alloc, attempt).await;
             return Found::Nothing;
         }
@@ -328,12 +331,13 @@ impl Shared {
         self.suppose_alive(alloc, attempt, ContainerRecord { pid: if pid == 0 { record.pid } else { pid }, started_at, ..record }).await
     }
 
-    /// A run whose task finds out by itself whether it has ended: its output is taken to the end in any case.
+    /// Supervises the container as if it were alive. The supervising task detects an exit, and collects the remaining
+    /// logs either way.
     async fn suppose_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> Found {
         let (run_dir, logs) = (self.run_dir(alloc, attempt), record.logs);
         let alone = record.alone.clone();
         let opened = off_thread(move || {
-            // An agent that was killed may have them for a moment yet.
+            // A killed agent may hold the volume locks a moment longer.
             let mut held = optimus_runner::hold(&alone);
             for _ in 0..100 {
                 if !matches!(&held, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
@@ -342,7 +346,7 @@ impl Shared {
                 std::thread::sleep(Duration::from_millis(20));
                 held = optimus_runner::hold(&alone);
             }
-            // It runs, whoever has them.
+            // The container is running regardless of who holds the locks.
             let held = held.unwrap_or_else(|error| {
                 tracing::error!(%alloc, %error, "a container does not have its volumes alone");
                 vec![]
@@ -361,7 +365,7 @@ impl Shared {
         let up = Duration::from_millis(self.env.clock.now().0.saturating_sub(record.started_at.0));
         let keeper = self.find_keeper(alloc, attempt).await;
         let run = self.live(Live { alloc, attempt, record, group, memory_limit, up, held, keeper }, store);
-        // Most often it can be told at once whether it lives.
+        // The engine can usually report right away whether the container has exited.
         let mut ended = None;
         if matches!(self.inspect(&container_name(alloc, attempt)).await, Ok(found) if ending::of(&found, None, memory_limit).is_some()) {
             ended = tokio::select! {
@@ -375,13 +379,13 @@ impl Shared {
         }
     }
 
-    /// Our group of an attempt, or that of its process where the engine chose.
+    /// Returns the agent's cgroup for an attempt, or the cgroup of its process if the engine chose the location.
     fn group(&self, alloc: AllocId, attempt: u32, pid: u32) -> Option<Arc<Group>> {
         self.enforcer.group(alloc, attempt).or_else(|| group_of(pid).map(Arc::new))
     }
 }
 
-/// What becomes a [`ContainerRun`].
+/// Inputs for constructing a [`ContainerRun`].
 struct Live {
     alloc: AllocId,
     attempt: u32,
@@ -407,7 +411,7 @@ impl Driver for ContainerDriver {
         let shared = &self.shared;
         let (usable, unenforced) = match shared.engine.state() {
             State::Up(up) => (true, up.facts.unenforced.clone()),
-            // A host that was never meant to have one lacks nothing.
+            // Report no problem on a host that was never meant to have an engine.
             State::Down(why) if shared.engine.expected() => (false, vec![format!("container: {why}")]),
             State::Down(_) => (false, vec![]),
         };

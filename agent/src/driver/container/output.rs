@@ -1,13 +1,13 @@
-//! A container's output, from the engine's buffer into the log store that processes write to.
+//! Copies a container's output from the engine's buffer into the same log store that processes use.
 //!
-//! The engine keeps what a container prints in files of its own (json-file, bounded by the workload's log budget), so
-//! a workload is never held up by an agent that is away. This follows them and writes `log.N` as a runner does, the
-//! time being the engine's. How far it got stands in a small file beside: the place in our segments, and for each
-//! stream the time of the last line and how many lines had that very time. After a death of the agent what our segment
-//! holds beyond that place is cut off and read again, so that no line is lost or doubled, wherever it was killed.
+//! The engine buffers output in its own files (json-file, bounded by the workload's log budget), so an absent agent
+//! never blocks a workload. This module follows that buffer and writes `log.N` segments as the runner does, with the
+//! engine's timestamps. A small checkpoint file holds the position in the segments and, per stream, the timestamp of
+//! the last line and the number of lines with that timestamp. After an agent crash, anything past the checkpoint is
+//! truncated and read again, so no line is lost or duplicated.
 //!
-//! Bounds of this: lines the engine rotated away while no agent was there are gone, and so may be lines around a
-//! backward step of the host's clock while no agent was there.
+//! Limits: lines that the engine rotated away while no agent was running are lost. So may be lines around a backward
+//! step of the host's clock during that time.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -22,25 +22,26 @@ use crate::logs::{retention, segments};
 
 /// Holds [`Position`].
 pub const POSITION_FILE: &str = "container-output";
-/// Room of the position's file: one write of one page, which a kill cannot tear.
+/// Size of the checkpoint file. It is a single write within one page, which a kill cannot tear.
 const POSITION_BYTES: usize = 512;
-/// Segments the output of one attempt is kept in.
+/// Number of log segments kept per attempt.
 const SEGMENTS: u64 = 4;
-/// Longest piece of a line, with room for its head before readers cut.
+/// Maximum length of a line fragment. Leaves space for the prefix within the readers' line limit.
 const PIECE_MAX: usize = (16 << 10) - 64;
-/// Lines of one stream may reach the engine's file so much later than those of the other with the same time.
+/// Maximum delay with which lines of one stream may reach the engine's file after lines of the other with the same
+/// timestamp.
 const SKEW_SECS: u64 = 10;
 
-/// The last line taken of one stream.
+/// The last line stored of one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct At {
-    /// The engine's time of it, nanoseconds since 1970.
+    /// Engine timestamp of the line, in nanoseconds since the Unix epoch.
     ns: u64,
-    /// How many lines with that time were taken.
+    /// Number of lines stored with that timestamp.
     count: u64,
 }
 
-/// How far output was taken.
+/// Checkpoint of how much output has been stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Position {
     segment: u64,
@@ -49,15 +50,15 @@ struct Position {
     streams: [At; 2],
 }
 
-/// What of a stream is known again from before.
+/// State for skipping the lines of a stream that were already stored.
 #[derive(Debug, Clone, Copy, Default)]
 struct CatchUp {
     active: bool,
-    /// Lines met again with the time of the last one taken.
+    /// Lines seen again with the timestamp of the last stored line.
     met: u64,
 }
 
-/// The segments of one attempt, and how far they go.
+/// Writer for the log segments and checkpoint of one attempt.
 #[derive(Debug)]
 pub struct Store {
     run_dir: PathBuf,
@@ -66,7 +67,7 @@ pub struct Store {
     position_file: File,
     position: Position,
     catch_up: [CatchUp; 2],
-    /// The last piece of a stream's line was cut where it was full.
+    /// Per stream, whether the last fragment was an incomplete line.
     cut: [bool; 2],
     /// Position once `pending` is written.
     next: Position,
@@ -74,13 +75,13 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens it where it was left. `size`: the workload's log budget. Blocking.
+    /// Opens the store at its checkpoint. `size` is the workload's log budget. Blocking.
     pub fn open(run_dir: &Path, size: Bytes) -> io::Result<Self> {
         let position_path = run_dir.join(POSITION_FILE);
         let position_file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o640).open(position_path)?;
         let position = read_position(&position_file);
         for segment in segments::of_attempt_in(run_dir)? {
-            // Beyond the place: read again. Without a place: everything is.
+            // Segments past the checkpoint are read again. Without a checkpoint, all are.
             if position.is_none_or(|p| segment.0 > p.segment) {
                 fs::remove_file(segment.1)?;
             }
@@ -88,7 +89,7 @@ impl Store {
         let position = position.unwrap_or_default();
         let file = open_segment(run_dir, position.segment)?;
         let mut position = position;
-        // Shorter only after a power cut; the container did not survive it either.
+        // The file is shorter only after a power loss, which the container did not survive either.
         position.offset = position.offset.min(file.metadata()?.len());
         file.set_len(position.offset)?;
         let segment_bytes = (retention::attempt_budget(size).0 / SEGMENTS).max(4096);
@@ -105,7 +106,8 @@ impl Store {
         })
     }
 
-    /// Before the engine is asked again: from which second of its time, and lines known from before will be passed over.
+    /// Prepares for a new log request and returns its `since` time, in seconds. Lines that were already stored will be
+    /// skipped.
     pub fn resume(&mut self) -> i32 {
         self.next = self.position;
         self.pending.clear();
@@ -115,7 +117,7 @@ impl Store {
         i32::try_from((newest / 1_000_000_000).saturating_sub(SKEW_SECS)).unwrap_or(0)
     }
 
-    /// Takes a piece as the engine sends it: its time, a blank, a line with its end or a piece of one.
+    /// Buffers one message from the engine: a timestamp, a space, and a complete or partial line.
     pub fn take(&mut self, piece: &LogOutput) {
         let (stream, message) = match piece {
             LogOutput::StdErr { message } => (1, message),
@@ -124,7 +126,7 @@ impl Store {
         let head = message.iter().position(|b| *b == b' ');
         let time = head.and_then(|end| std::str::from_utf8(&message[..end]).ok()?.parse::<jiff::Timestamp>().ok());
         let time = time.and_then(|t| u64::try_from(t.as_nanosecond()).ok());
-        // Without a time it is told all the same, as of the line before.
+        // A message without a timestamp is kept, with the time of the previous line.
         let (ns, text) = match (time, head) {
             (Some(ns), Some(end)) => (ns, &message[end + 1..]),
             _ => (self.next.streams[stream].ns, &message[..]),
@@ -138,7 +140,7 @@ impl Store {
             Some(line) => (line, true),
             None => (text, false),
         };
-        // The end of a line whose last piece was exactly full is not a line more.
+        // A lone newline after an exactly full fragment is not an additional line.
         let only_the_end = self.cut[stream] && text.is_empty() && whole;
         self.cut[stream] = !whole;
         if only_the_end {
@@ -146,10 +148,10 @@ impl Store {
         }
         let letter = if stream == 1 { 'E' } else { 'O' };
         let mut pieces = text.chunks(PIECE_MAX);
-        let first = pieces.next().unwrap_or_default(); // an empty line is one too
+        let first = pieces.next().unwrap_or_default(); // an empty line also counts
         for piece in std::iter::once(first).chain(pieces) {
             self.pending.extend_from_slice(format!("{} {letter} ", ns / 1_000_000).as_bytes());
-            // One line of ours for each: what looks like an end inside would be read as another.
+            // Store one line per fragment: an embedded newline would be read as a new record.
             self.pending.extend(piece.iter().map(|b| if *b == b'\n' { b' ' } else { *b }));
             self.pending.push(b'\n');
         }
@@ -170,7 +172,7 @@ impl Store {
         false
     }
 
-    /// Writes what was taken. After an error nothing of it is there, and it is tried again by the next call. Blocking.
+    /// Writes the buffered lines. After an error none of them is stored, and the next call retries. Blocking.
     pub fn flush(&mut self) -> io::Result<()> {
         if self.pending.is_empty() {
             if self.next != self.position {
@@ -180,14 +182,15 @@ impl Store {
         }
         let Position { mut segment, mut offset, .. } = self.position;
         if offset > 0 && offset + self.pending.len() as u64 > self.segment_bytes {
-            // Made before the position names it; if we die in between it is removed as beyond the place.
+            // Create the segment before the checkpoint names it. After a crash in between, it is removed as past the
+            // checkpoint.
             segment += 1;
             offset = 0;
             self.file = open_segment(&self.run_dir, segment)?;
             self.file.set_len(0)?;
         }
         if let Err(error) = self.file.write_all_at(&self.pending, offset) {
-            let _ = self.file.set_len(offset); // a part of it may be there
+            let _ = self.file.set_len(offset); // undo a partial write
             if segment != self.position.segment {
                 self.file = open_segment(&self.run_dir, self.position.segment)?;
             }
@@ -213,7 +216,7 @@ impl Store {
         Ok(())
     }
 
-    /// Lines that wait to be written.
+    /// Number of buffered lines.
     pub fn pending_lines(&self) -> u64 {
         self.pending.iter().filter(|b| **b == b'\n').count() as u64
     }

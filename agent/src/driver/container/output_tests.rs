@@ -1,4 +1,4 @@
-//! What an engine sends, in every way an agent can die while it takes it.
+//! Tests that container output is stored exactly once, wherever the agent dies.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -43,7 +43,7 @@ fn lines_keep_the_engines_time_and_stream() {
 
 #[test]
 fn whatever_is_sent_again_is_taken_once() {
-    // Several lines of one time in both streams, the streams not in order among themselves.
+    // Both streams have several lines per timestamp, and are out of order relative to each other.
     let base = 1_700_000_000_000_000_000;
     let mut pieces = vec![];
     for n in 0..40u64 {
@@ -54,7 +54,7 @@ fn whatever_is_sent_again_is_taken_once() {
         for second in [first, (first + 40) / 2, 40] {
             let dir = tempfile::tempdir().unwrap();
             take_all(&mut Store::open(dir.path(), SIZE).unwrap(), &pieces[..first]);
-            // Died after lines were written and before the place was noted: they are cut off and come again.
+            // Simulate a crash after lines were written but before the checkpoint. They are truncated and read again.
             let path = dir.path().join("log.0");
             let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
             torn.write_all(b"1700000000000 O li").unwrap();

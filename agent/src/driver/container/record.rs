@@ -1,7 +1,7 @@
-//! What the driver keeps of an attempt in its run directory, so that the next agent knows without the engine.
+//! Per-attempt records in the run directory, which let the next agent recover without the engine.
 //!
-//! `container` is written before the engine is asked for anything: no file, no container. `container-end` is written
-//! once the end is known and before the container is removed.
+//! `container` is written before any engine call, so without that file there is no container. `container-end` is
+//! written once the exit is known and before the container is removed.
 
 use std::fs;
 use std::io;
@@ -16,41 +16,41 @@ use serde::de::DeserializeOwned;
 
 pub const CONTAINER_FILE: &str = "container";
 pub const END_FILE: &str = "container-end";
-/// Longest file read back.
+/// Maximum file size read.
 const FILE_MAX: u64 = 64 << 10;
 
 /// An attempt that has, or may have, a container.
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct ContainerRecord {
     pub name: String,
-    /// The engine said that it was started.
+    /// Whether the engine confirmed the start.
     pub started: bool,
-    /// Zero: not known, or it ended at once.
+    /// Zero if unknown, or if the container exited immediately.
     pub pid: u32,
     pub started_at: Timestamp,
-    /// Told with an out-of-memory end.
+    /// Reported with an OOM kill.
     pub memory_limit: Bytes,
-    /// Budget of its output.
+    /// Log size budget.
     pub logs: Bytes,
     /// Limits that are not enforced.
     pub unenforced: Vec<String>,
-    /// What is locked while it runs, so that nobody else has its volumes.
+    /// Paths that are locked while the container runs, for exclusive use of its volumes.
     #[serde(default)]
     pub alone: Vec<PathBuf>,
 }
 
-/// How it ended.
+/// Exit reason of a container.
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct EndRecord {
     pub reason: Reason,
 }
 
-/// Name of the container of an attempt. Unique on every host: allocation ids are.
+/// Returns the container name of an attempt. It is unique across hosts, because allocation ids are.
 pub fn container_name(alloc: AllocId, attempt: u32) -> String {
     format!("optimus-{alloc}-{attempt}")
 }
 
-/// The value of a file; `None` if it is not there.
+/// Reads a JSON record. Returns `None` if the file does not exist.
 pub fn read<T: DeserializeOwned>(run_dir: &Path, file: &str) -> io::Result<Option<T>> {
     use std::io::Read;
     let opened = match fs::File::open(run_dir.join(file)) {
@@ -63,7 +63,7 @@ pub fn read<T: DeserializeOwned>(run_dir: &Path, file: &str) -> io::Result<Optio
     serde_json::from_slice(&bytes).map(Some).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-/// Writes beside, syncs and renames: a reader sees the whole of it or what was there before.
+/// Writes a JSON record atomically: temporary file, sync, rename.
 pub fn write<T: Serialize>(run_dir: &Path, file: &str, value: &T) -> io::Result<()> {
     use std::io::Write;
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;

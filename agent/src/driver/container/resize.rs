@@ -1,8 +1,8 @@
-//! Other limits for a container as it runs.
+//! Changes the limits of a running container.
 //!
-//! They stand in two places, the container's own group and ours around it, and the kernel (v1) takes no quota for a group
-//! beyond that of the one around it. So ours is widened first, the engine changes its own, and ours is narrowed last.
-//! Memory shrinks in ours first, which refuses what is in use before anything has changed.
+//! Limits are set in both the container's cgroup and the agent's parent cgroup, and cgroup v1 rejects a CPU quota above
+//! the parent's. So the parent is raised first, then the engine updates its own cgroup, and the parent is lowered last.
+//! Memory is lowered in the parent first, which rejects a limit below current usage before anything has changed.
 
 use std::io;
 use std::sync::Arc;
@@ -31,10 +31,10 @@ impl Shared {
         let body = create::update(&wanted);
         match self.engine.call(CALL_MAX, |docker| async move { docker.update_container(&name, body).await }).await {
             Ok(_) => {}
-            // Podman knows no such order, but its groups are the kernel's all the same.
+            // Podman has no update endpoint, so write to its cgroup directly.
             Err(error) if error.is_not_found() => {
                 let done = off_thread(move || {
-                    let Some(group) = group_of(pid) else { return Ok(()) }; // it has ended
+                    let Some(group) = group_of(pid) else { return Ok(()) }; // the container has exited
                     group.resize(&limits_of(&[], &wanted)).map_err(io::Error::other)
                 });
                 done.await.map_err(|e| failed(e.to_string()))?;
@@ -44,13 +44,13 @@ impl Shared {
         self.resize_group(alloc, attempt, wanted).await
     }
 
-    /// Limits how fast it uses the disks of its engine and of volumes. In the group that its engine made, of which the engine would
-    /// not change this as it runs: the kernel (v1) does not look at the group around it.
+    /// Limits the container's I/O rate on the engine's disk and the volume disk. The limits go directly into the
+    /// engine's cgroup, because the engine does not change them at runtime and cgroup v1 ignores the parent's.
     pub(super) async fn limit_io(self: &Arc<Self>, pid: u32, limits: Io) -> Result<(), Reason> {
         let facts = self.engine.up().map(|up| up.facts);
         let volumes = self.config.data_dir.clone();
         let done = off_thread(move || {
-            let Some(group) = group_of(pid) else { return Ok(()) }; // it has ended
+            let Some(group) = group_of(pid) else { return Ok(()) }; // the container has exited
             let root = facts.map(|facts| facts.root_dir.clone()).unwrap_or_default();
             let mut last = None;
             for disk in [root, volumes].iter().map(|path| Disk::of(path)) {

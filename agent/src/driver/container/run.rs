@@ -1,4 +1,4 @@
-//! One live container: the task that follows its output and waits for its end, and the orders to it.
+//! One live container: the task that follows its logs and waits for its exit, and the operations on it.
 
 use std::fs::File;
 use std::io;
@@ -26,18 +26,18 @@ use crate::attach::command::{Command, Left};
 use crate::driver::{Boxed, Ended, Run, RunError, Stats};
 use crate::isolation::Group;
 
-/// Most pieces of output written together.
+/// Maximum number of log messages per write.
 const BATCH: usize = 256;
-/// How long the first of them waits for others. The engine sends each line by itself, and each write costs two changes of threads: on
-/// a busy host, line by line, that was 600 lines a second.
+/// Time to wait for more messages before writing a batch. The engine sends each line separately and each write costs
+/// two thread switches, which limits unbatched writes to 600 lines per second on a busy host.
 const GATHER: Duration = Duration::from_millis(20);
-/// Pause before a broken stream is taken up again.
+/// Delay before a broken log stream is reopened.
 const AGAIN: Duration = Duration::from_millis(200);
-/// Longest time for the rest of the output after the end.
+/// Timeout for collecting the remaining logs after the exit.
 const REST_MAX: Duration = Duration::from_secs(20);
-/// Pause before output that found no room on the disk is tried again.
+/// Delay before a log write is retried on a full disk.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// A container none of whose processes is left counts as ended so long after the engine has gone.
+/// While the engine is down, a container counts as ended after it has had no processes for this long.
 const GONE_AFTER: Duration = Duration::from_secs(20);
 const GONE_LOOK: Duration = Duration::from_secs(1);
 
@@ -48,28 +48,28 @@ pub(super) struct ContainerRun {
     pub attempt: u32,
     pub name: String,
     pub run_dir: PathBuf,
-    /// Unset: the engine keeps its containers where we cannot look.
+    /// `None` if the container's cgroup is not visible to the agent.
     pub group: Option<Arc<Group>>,
     pub memory_limit: Bytes,
     pub pid: u32,
     pub started_at: Timestamp,
-    /// On our monotonic clock.
+    /// Start time on the agent's monotonic clock.
     pub started: Duration,
     pub unenforced: Vec<String>,
     pub ended: watch::Sender<Option<Ended>>,
     pub dropped: AtomicU64,
-    /// Why nothing is known of it at the moment.
+    /// The reason the container's state is currently unknown.
     pub trouble: Mutex<Option<Reason>>,
-    /// The driver ends.
+    /// Cancelled when the driver closes.
     pub close: CancellationToken,
-    /// Locked while it runs. Others may know of it for longer.
+    /// Volume locks. Released explicitly at exit, because references to the run may outlive it.
     pub held: Mutex<Vec<File>>,
-    /// Of an exclusive copy: who keeps its lease.
+    /// Lease watchdog of an exclusive allocation.
     pub keeper: Option<Keeper>,
 }
 
 impl ContainerRun {
-    /// Follows it to its end. `store` is where its output goes.
+    /// Follows the container until it exits, writing its logs to `store`.
     pub async fn watch(self: Arc<Self>, store: Store) {
         let mut store = store;
         let ended = loop {
@@ -119,14 +119,14 @@ impl ContainerRun {
         self.ended.send_replace(Some(ended));
     }
 
-    /// Ends it when its keeper was killed: nobody else would when its lease is over.
+    /// Kills the container if its watchdog was killed, since nothing would then enforce the lease.
     pub async fn end_unkept(self: Arc<Self>) {
         let Some(keeper) = &self.keeper else { return };
         let mut ended = self.ended.subscribe();
         let end = async {
             let Reason::ExitUnknown { what } = keeper.left().await else { return };
             if matches!(self.look().await, Ok(Some(_))) {
-                return; // both have ended with their host, say
+                return; // both have ended, for example in a host reboot
             }
             tracing::error!(alloc = %self.alloc, what, "nobody keeps the lease of a container any more: ending it");
             while let Err(error) = self.kill_all().await {
@@ -141,7 +141,7 @@ impl ContainerRun {
         }
     }
 
-    /// Until it is over, or the engine is gone, or its output broke off.
+    /// Follows the logs until the container exits, the engine goes down or the driver closes.
     async fn follow_and_wait(&self, store: Store) -> Option<Store> {
         let Ok(up) = self.engine.up() else { return Some(store) };
         let stop = self.close.child_token();
@@ -149,7 +149,7 @@ impl ContainerRun {
             let options = WaitContainerOptionsBuilder::default().condition("not-running").build();
             let mut wait = std::pin::pin!(up.docker.wait_container(&self.name, Some(options)));
             tokio::select! {
-                _ = wait.next() => {} // whatever it says: looked at afterwards
+                _ = wait.next() => {} // ignore the result; the container is inspected afterwards
                 () = self.engine.until_down() => {}
                 () = stop.cancelled() => {}
             }
@@ -169,7 +169,7 @@ impl ContainerRun {
         store.filter(|_| !self.close.is_cancelled())
     }
 
-    /// What is left of the output of a container that has ended.
+    /// Collects the remaining logs of an exited container.
     async fn rest(&self, store: Store) -> Option<Store> {
         let stop = self.close.child_token();
         let taken = self.take_output(store, false, &stop);
@@ -180,12 +180,12 @@ impl ContainerRun {
         };
         tokio::select! {
             store = taken => store,
-            () = late => None, // never: `taken` ends first
+            () = late => None, // unreachable: `taken` finishes first
         }
     }
 
-    /// Reads the engine's buffer from where the store stands. Ends with the stream or when told to, never in the middle
-    /// of a batch. Unset: the runtime ends.
+    /// Copies logs from the engine, starting at the store's checkpoint, until the stream ends or `stop` is cancelled.
+    /// Never stops in the middle of a batch. Returns `None` if the runtime is shutting down.
     async fn take_output(&self, mut store: Store, follow: bool, stop: &CancellationToken) -> Option<Store> {
         let Ok(up) = self.engine.up() else { return Some(store) };
         let since = store.resume();
@@ -204,7 +204,7 @@ impl ContainerRun {
                     biased;
                     piece = pieces.next() => match piece {
                         Some(piece) => batch.push(piece),
-                        None => break, // the next look finds the end again
+                        None => break, // the next read sees the end of the stream again
                     },
                     () = &mut over => break,
                 }
@@ -227,7 +227,7 @@ impl ContainerRun {
         }
     }
 
-    /// Waits for room if the disk is full: the engine keeps what is not taken.
+    /// Flushes the store, retrying while the disk is full. The engine keeps buffering meanwhile.
     async fn flush(&self, mut store: Store, stop: &CancellationToken) -> Option<Store> {
         let mut full = false;
         loop {
@@ -257,7 +257,7 @@ impl ContainerRun {
         }
     }
 
-    /// How it ended; unset while it runs.
+    /// Inspects the container and returns how it ended, or `None` while it runs.
     async fn look(&self) -> Result<Option<Ended>, EngineError> {
         match self.engine.inspect(&self.name).await {
             Ok(found) => Ok(ending::of(&found, self.group.as_deref(), self.memory_limit).map(|reason| Ended { reason })),
@@ -269,9 +269,10 @@ impl ContainerRun {
         }
     }
 
-    /// While no engine is there: tells so, and resolves once none of its processes is left for some time.
+    /// While the engine is down, reports that as the run's reason. Resolves once the container has had no processes for
+    /// `GONE_AFTER`.
     async fn gone_without_engine(&self) -> Ended {
-        self.env.clock.sleep(AGAIN).await; // most often it is there
+        self.env.clock.sleep(AGAIN).await; // the engine is usually up
         let mut empty_since = None;
         loop {
             if let State::Down(error) = self.engine.state() {
@@ -311,13 +312,13 @@ impl ContainerRun {
         let name = self.name.clone();
         let options = KillContainerOptionsBuilder::default().signal(&signal.to_string()).build();
         match self.engine.call(CALL_MAX, |docker| async move { docker.kill_container(&name, Some(options)).await }).await {
-            // It is not running (any more), or not there.
+            // The container is not running or does not exist.
             Err(EngineError::Refused { status: 404 | 409, .. }) => Ok(()),
             other => other,
         }
     }
 
-    /// The engine's way, or by its group if the engine is away.
+    /// Kills the container through the engine, or through its cgroup if that fails.
     async fn kill_all(&self) -> Result<(), RunError> {
         let failed = |source| RunError { step: "kill its container", source };
         match (self.signal(libc::SIGKILL).await, self.group.clone()) {
@@ -334,13 +335,13 @@ impl ContainerRun {
 pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        // The runtime ends and the agent with it: this says nothing of the run, and nobody is there to be told.
+        // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
         Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(io::Error::other(panicked)),
     }
 }
 
-/// The run as the agent holds it.
+/// The [`Run`] implementation for a container.
 pub(super) struct Handle(pub Arc<ContainerRun>);
 
 impl Run for Handle {
@@ -416,7 +417,7 @@ impl Run for Handle {
     fn lease(&self, until: Duration) -> Boxed<'_, Result<(), RunError>> {
         match &self.0.keeper {
             Some(Keeper::Lives(keeper)) => keeper.lease(until),
-            _ => Box::pin(std::future::ready(Ok(()))), // it is ended already
+            _ => Box::pin(std::future::ready(Ok(()))), // the container has already ended or has no lease
         }
     }
     fn signal(&self, signal: i32) -> Boxed<'_, Result<(), RunError>> {

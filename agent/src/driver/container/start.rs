@@ -1,4 +1,4 @@
-//! Starting a container: what is proven before, the steps at the engine, and undoing them.
+//! Starts a container: preflight checks, engine calls, and rollback on failure.
 
 use std::fs;
 use std::io;
@@ -31,11 +31,11 @@ use crate::logs::retention;
 use crate::manager::make_dir;
 use crate::volumes::{self, Used};
 
-/// How long a start waits for an engine that is away: most often it only starts again.
+/// How long a start waits for an unavailable engine, which is usually just restarting.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
 
 impl Shared {
-    /// Starts a container, or leaves nothing of it.
+    /// Starts a container. On failure, nothing is left behind.
     pub(super) async fn start(self: Arc<Self>, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
         let SpecDriver::Container(container) = request.spec.driver.clone() else {
             return Err(StartError::step("read the spec", "it is not of a container"));
@@ -53,13 +53,13 @@ impl Shared {
         let (alloc, attempt) = (request.alloc.id, request.attempt);
         let fresh = !self.run_dir(alloc, attempt).exists();
         let started = tokio::select! {
-            started = Box::pin(self.start_steps(&request, &container)) => started, // what is asked of the engine is large
+            started = Box::pin(self.start_steps(&request, &container)) => started, // boxed because the engine request makes the future large
             never = self.renew_as_it_starts(&request) => never,
         };
         if started.is_err() {
             self.remove_attempt(alloc, attempt).await;
             if fresh {
-                // Nothing ran in it: it must not be found as a run.
+                // Nothing ran, so recovery must not find this directory as a run.
                 match fs::remove_dir_all(self.run_dir(alloc, attempt)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         tracing::warn!(%alloc, attempt, %error, "failed to remove the directory of a failed start");
@@ -71,7 +71,7 @@ impl Shared {
         started
     }
 
-    /// Has the engine take an image that a node built, unless it has it.
+    /// Loads an image that a node built into the engine, unless it is already present.
     pub(super) async fn bring(&self, image: &str, artifact: Digest) -> Result<(), StartError> {
         let failed =
             |error: &dyn std::fmt::Display| StartError::step(&format!("get the image {image}, which was built"), error.to_string());
@@ -90,7 +90,7 @@ impl Shared {
             },
             Err(error) => Err(failed(&error)),
         };
-        let _ = fs::remove_file(&tar); // not there, or of no use to anybody
+        let _ = fs::remove_file(&tar); // the file may not exist, and is of no further use
         loaded
     }
 
@@ -109,7 +109,7 @@ impl Shared {
             true => self.images.inspect(&container.image).await.map_err(refused)?.config,
             false => None,
         };
-        // Only root gives files away.
+        // Only root can change file ownership.
         let of_image = image.as_ref().filter(|_| rustix::process::geteuid().is_root());
         let (owner, of_volumes, made) = (numeric_user(spec.user.as_deref()), keeper(spec, of_image), volumes.clone());
         let in_our_group = facts.cgroupfs;
@@ -140,7 +140,7 @@ impl Shared {
         });
         let (record, enforced, store, held, inbox) = match prepared.await {
             Ok(prepared) => prepared?,
-            // The runtime ends and with it the agent: that is no failed start, and nobody is there to be told.
+            // The runtime is shutting down with the agent. That is not a failed start, so never resolve.
             Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
@@ -192,7 +192,7 @@ impl Shared {
         Ok(self.live(Live { alloc, attempt, record, group, memory_limit, up, held, keeper }, store))
     }
 
-    /// The run directory, its record, the group and the log. Blocking.
+    /// Creates the run directory, its record, the cgroup and the log store. Blocking.
     fn prepare(&self, request: &StartRequest, in_our_group: bool) -> Result<(ContainerRecord, Enforced, Store), StartError> {
         let StartRequest { alloc, spec, attempt, files: _, lease, given_up: _ } = request;
         let dir = alloc_dir(&self.config.allocs_dir, alloc.id);
@@ -203,7 +203,7 @@ impl Shared {
         let run_dir = self.run_dir(alloc.id, *attempt);
         make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
         if let Some(payload) = environment::payload(spec) {
-            // Whoever the image runs as reads it; nobody else comes as far as the directory.
+            // Readable by any user the image runs as. No other user can reach the directory.
             let written = fs::write(run_dir.join(environment::PAYLOAD), payload);
             written.map_err(|e| StartError::step("write the payload of the run", e))?;
         }
@@ -224,10 +224,10 @@ impl Shared {
             alone: volumes::locks(&self.config.volumes_dir, alloc, spec),
         };
         let enforced = if in_our_group {
-            // Which devices it may open, the engine says to the kernel.
+            // The engine configures device access itself.
             self.enforcer.create(alloc.id, *attempt, &spec.resources, &[]).map_err(StartError::here)?
         } else {
-            // The engine's own groups and limits; what it cannot limit it has said.
+            // The engine manages its own cgroups and limits, and has reported any it cannot enforce.
             Enforced { group: None, unenforced: vec![] }
         };
         let record = ContainerRecord { unenforced: enforced.unenforced.clone(), ..record };
@@ -236,7 +236,7 @@ impl Shared {
         Ok((record, enforced, store))
     }
 
-    /// What holds the agent's own secrets, or the engine, is not for workloads. Blocking.
+    /// Rejects host paths that would expose the agent's secrets or the engine's socket. Blocking.
     fn may_mount(&self, path: &Path) -> Result<(), String> {
         let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
         let data_dir = fs::canonicalize(&self.config.data_dir).map_err(|e| e.to_string())?;
@@ -250,7 +250,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Gives the engine's id of it.
+    /// Creates the container and returns its engine id.
     async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
         for last in [false, true] {
             let (options, body) = (CreateContainerOptionsBuilder::default().name(name).build(), body.clone());
@@ -266,7 +266,7 @@ impl Shared {
                     }
                     return Ok(made.id);
                 }
-                // Left by a try that was cut off.
+                // Name conflict with a container left by an interrupted start.
                 Err(EngineError::Refused { status: 409, .. }) if !last => {
                     self.remove(name).await.map_err(refused)?;
                 }
@@ -274,7 +274,7 @@ impl Shared {
                 Err(error) => return Err(StartError::step("create the container", error)),
             }
         }
-        Err(StartError::step("create the container", "its name is taken")) // not reached: the last try returns
+        Err(StartError::step("create the container", "its name is taken")) // unreachable: the last iteration returns
     }
 }
 
@@ -286,7 +286,7 @@ fn refused(error: EngineError) -> StartError {
     }
 }
 
-/// The same sentences as for processes where the engine means the same.
+/// Maps an engine start error to the reason that the process driver reports for the same problem.
 fn start_failed(error: EngineError, request: &StartRequest, container: &Container) -> StartError {
     if error.is_absence() {
         return refused(error);
@@ -301,7 +301,7 @@ fn start_failed(error: EngineError, request: &StartRequest, container: &Containe
     }
     let command = || {
         if around::is_needed(&request.spec) {
-            return around::SHELL.to_owned(); // of the image; `before` and `sidecars` need it
+            return around::SHELL.to_owned(); // the image's shell, which `before` and `sidecars` need
         }
         let first = container.entrypoint.clone().unwrap_or_else(|| request.spec.run.argv());
         first.first().cloned().unwrap_or_else(|| container.image.clone())
@@ -315,20 +315,20 @@ fn start_failed(error: EngineError, request: &StartRequest, container: &Containe
     StartError::step("start the container", text)
 }
 
-/// Whom its volumes belong to: whoever it runs as, if a number says so, here or in its image. Others find them root's; one that
-/// begins as root gives them away as it likes.
+/// Returns the owner of the volumes: the numeric user from the spec or else the image. Without one, volumes stay owned
+/// by root, and a container that starts as root can change that itself.
 fn keeper(spec: &WorkloadSpec, image: Option<&ImageConfig>) -> Option<(u32, u32)> {
     let of_image = || numeric_user(image?.user.as_deref()).filter(|(uid, _)| *uid != 0);
     if spec.user.is_some() { numeric_user(spec.user.as_deref()) } else { of_image() }
 }
 
-/// Whether a volume becomes theirs, whoever had it. What only an image says takes none from those who may be at it: a job runs beside the
-/// service that has it.
+/// Whether to change the owner of a volume. A user that comes only from the image must not take over a volume that may
+/// be in use, as when a job runs beside the service that owns it.
 fn may_take(used: &Used, alone: &[PathBuf], spec: &WorkloadSpec) -> bool {
     spec.user.is_some() || alone.contains(&used.dir.with_extension("lock")) || !used.dir.exists()
 }
 
-/// `1000` or `1000:1000`: the only users that are known outside of the image.
+/// Parses `1000` or `1000:1000`. Only numeric users have a meaning outside the image.
 fn numeric_user(user: Option<&str>) -> Option<(u32, u32)> {
     let user = user?;
     let (uid, gid) = user.split_once(':').unwrap_or((user, user));

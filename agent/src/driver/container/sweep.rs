@@ -1,4 +1,4 @@
-//! Removing containers: of an attempt, of the past, and those the engine could not be asked to remove.
+//! Container removal: for one attempt, for leftovers of previous agents, and retries after the engine was unavailable.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -18,44 +18,45 @@ use crate::alloc::worker::alloc_dir;
 use crate::driver::process::limits;
 use crate::logs::segments;
 
-/// How often what is left over is tried again.
+/// Interval between retries of pending removals.
 const TIDY_EVERY: Duration = Duration::from_secs(15);
-/// A request that was given up may still make its container for so long.
+/// How long an abandoned create request may still produce a container.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// Most containers removed later; a sweep at the next start finds those beyond.
+/// Maximum number of pending removals. The sweep at the next agent start finds any others.
 const LEFTOVERS_MAX: usize = 10_000;
-/// Owner, attempt, container, and what a container may make below itself.
+/// Maximum cgroup depth removed: owner, attempt, container, and any cgroups the container created.
 const DEPTH_MAX: u32 = 8;
 
-/// Forbidden. Engines say 409 of what they are busy with, and that is tried again.
+/// Status (Forbidden) for a container of another owner. Not 409, which engines return when busy and which is retried.
 const NOT_OURS: u16 = 403;
 
-/// What is to be removed once the engine can be asked.
+/// Removals that are pending until the engine is available.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// Containers this agent has made or taken up: a sweep of the past does not touch them.
+    /// Containers that this agent created or recovered. Sweeps skip them.
     pub known: BTreeSet<String>,
-    /// Those the engine was asked to make, and has not answered.
+    /// Containers whose create request has not been answered.
     asked: BTreeSet<String>,
-    /// By name, since when (monotonic).
+    /// Pending removals by container name, with the monotonic time they were queued.
     remove: BTreeMap<String, Duration>,
-    /// A sweep that found no engine, and what it was to keep.
+    /// The allocations to keep, for a sweep that was deferred because the engine was unavailable.
     sweep: Option<BTreeSet<AllocId>>,
 }
 
 impl Leftovers {
-    /// The engine is asked to make a container.
+    /// Records that a create request was sent.
     pub fn asked(&mut self, name: &str) {
-        self.remove.remove(name); // an earlier one of this name
+        self.remove.remove(name); // cancel the removal of an earlier container with this name
         self.asked.insert(name.to_owned());
     }
 
-    /// It has made it, or will not.
+    /// Records that the engine answered a create request, with success or failure.
     pub fn answered(&mut self, name: &str) {
         self.asked.remove(name);
     }
 
-    /// There is none of this name now. If the engine still owes an answer it may make one yet, which is looked for.
+    /// Records that no container has this name. If a create request is unanswered the container may still appear, so a
+    /// removal is queued.
     fn removed(&mut self, name: &str, now: Duration) {
         self.known.remove(name);
         if self.asked.remove(name) {
@@ -72,8 +73,8 @@ impl Leftovers {
 }
 
 impl Shared {
-    /// Removes a container of ours by name, whatever state it is in. One that is not there is no error; one without our
-    /// label is not touched.
+    /// Force-removes a container by name. A missing container is not an error, and one without this agent's label is
+    /// not touched.
     pub(super) async fn remove(&self, name: &str) -> Result<(), EngineError> {
         match self.inspect(name).await {
             Ok(found) if self.is_ours(&found) => {}
@@ -82,7 +83,7 @@ impl Shared {
             Err(error) => return Err(error),
         }
         let name = name.to_owned();
-        // Its anonymous volumes too: nobody could name them any more.
+        // Also remove its anonymous volumes, which nothing could refer to afterwards.
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
         let removed = self.engine.call(4 * CALL_MAX, |docker| async move { docker.remove_container(&name, Some(options)).await });
         match removed.await {
@@ -91,10 +92,10 @@ impl Shared {
         }
     }
 
-    /// Removes what there is of an attempt but its output; later, if the engine is away.
+    /// Removes everything of an attempt except its logs. Deferred if the engine is unavailable.
     pub(super) async fn remove_attempt(self: &Arc<Self>, alloc: AllocId, attempt: u32) {
         if let Some(keeper) = self.find_keeper(alloc, attempt).await {
-            keeper.end().await; // with the container, also when the engine is away
+            keeper.end().await; // also kills the container, even if the engine is down
         }
         let name = container_name(alloc, attempt);
         let removed = self.remove(&name).await;
@@ -120,7 +121,7 @@ impl Shared {
         }
     }
 
-    /// Tries again what could not be removed.
+    /// Periodically retries pending removals.
     pub(super) async fn tidy(self: &Arc<Self>) {
         loop {
             tokio::select! {
@@ -147,7 +148,7 @@ impl Shared {
         }
     }
 
-    /// Removes containers of ours that belong to no allocation in `keep`, or to an attempt before its newest.
+    /// Removes this agent's containers, except for the newest attempt of each allocation in `keep`.
     pub(super) async fn sweep(self: &Arc<Self>, keep: BTreeSet<AllocId>) {
         let names = match self.ours().await {
             Ok(names) => names,
@@ -174,7 +175,7 @@ impl Shared {
         }
     }
 
-    /// Kills and removes groups of ours without an allocation in `keep`. Before anything is started.
+    /// Kills and removes this agent's cgroups that have no allocation in `keep`. Runs before anything is started.
     pub(super) async fn sweep_groups(self: &Arc<Self>, keep: BTreeSet<AllocId>) {
         let this = Arc::clone(self);
         let swept = off_thread(move || {
@@ -186,7 +187,7 @@ impl Shared {
         }
     }
 
-    /// Names of all containers with this agent's label.
+    /// Lists the names of all containers with this agent's label.
     async fn ours(&self) -> Result<Vec<String>, EngineError> {
         let filters = HashMap::from([("label".to_owned(), vec![format!("{OWNER_LABEL}={}", self.owner)])]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
@@ -205,13 +206,13 @@ impl Shared {
                 }
             }
             Err(error) if self.engine.expected() => tracing::warn!(%error, "failed to look for containers to remove"),
-            Err(_) => {} // this host has none
+            Err(_) => {} // this host has no engine
         }
     }
 }
 
-/// Removes the directories of a group, and those below, that the engine's runtime made under controllers we do not use
-/// (v1). Only without processes: the kernel refuses others. Blocking.
+/// Removes a cgroup's directories and their children, which the engine's runtime created under controllers the agent
+/// does not use (v1). The kernel only allows this for empty cgroups. Blocking.
 pub(crate) fn remove_cgroup_dirs(group: &str) {
     let Ok(mounts) = fs::read_dir("/sys/fs/cgroup") else { return };
     let group = Path::new(group.trim_start_matches('/'));
@@ -223,7 +224,7 @@ pub(crate) fn remove_cgroup_dirs(group: &str) {
     }
 }
 
-/// Every directory from the leaves up. What else is in them is the kernel's and goes with them.
+/// Removes directories bottom-up. Their files are kernel control files and disappear with them.
 fn remove_tree(dir: &Path, depth: u32) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     if depth > 0 {
@@ -248,7 +249,7 @@ mod tests {
         leftovers.removed("late", now);
         leftovers.removed("made", now);
         assert_eq!(leftovers.remove, BTreeMap::from([("late".to_owned(), now)]));
-        // Another one of its name is wanted.
+        // A new container with the same name is requested.
         leftovers.asked("late");
         assert!(leftovers.remove.is_empty());
     }

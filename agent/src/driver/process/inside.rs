@@ -1,7 +1,9 @@
-//! A command beside a process: its runner starts it, so that it is what the process is, and lives no longer.
+//! Executes a command beside a process workload. The runner starts the command, so it has the same identity and limits
+//! as the workload and cannot outlive it.
 //!
-//! We make its pipes or its terminal and keep our ends; the runner gets the others over its socket. The connection stands
-//! for the command: closing it kills all of the command's session, and the runner's last word on it is how it ended.
+//! The agent creates the pipes or terminal, keeps its ends, and passes the others to the runner over its socket. The
+//! connection represents the command: closing it kills the command's whole session, and the runner's last message on it
+//! is the exit status.
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -24,22 +26,22 @@ use super::run::off_thread;
 use super::supervisor;
 use crate::attach::command::{Command, Input, Left, Output};
 
-/// What a command has written is read for so long after its end, if others hold its output open.
+/// How long output is still read after the command exits, in case other processes hold it open.
 const REST_MAX: Duration = Duration::from_millis(500);
-/// Longest time until the runner has started a command: on a busy host that may take a while, and a backup waits for it.
+/// Timeout for the runner to start a command. This can take a while on a busy host, and a backup waits for it.
 const START_MAX: Duration = Duration::from_secs(20);
-/// Longest line of a runner.
+/// Maximum length of a line from the runner.
 const LINE_MAX: u64 = 1 << 10;
 
-/// Our ends of a command's stdio.
+/// The agent's ends of a command's stdio.
 struct Ends {
     input: OwnedFd,
     output: OwnedFd,
-    /// Unset: a terminal, where all is one.
+    /// `None` for a terminal, which merges stdout and stderr.
     errors: Option<OwnedFd>,
 }
 
-/// Ours, and those of the command.
+/// Creates the stdio of a command. Returns the agent's ends and the command's ends.
 fn make_stdio(terminal: Option<&Terminal>) -> io::Result<(Ends, [OwnedFd; 3])> {
     if let Some(Terminal { size, name: _ }) = terminal {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
@@ -61,7 +63,7 @@ fn resize(terminal: impl AsFd, size: Size) -> io::Result<()> {
     Ok(rustix::termios::tcsetwinsize(terminal, size)?)
 }
 
-/// Has the runner start it.
+/// Asks the runner to start the command.
 fn start(run_dir: &Path, order: &ExecOrder, terminal: Option<&Terminal>) -> io::Result<(Ends, UnixStream)> {
     let (ends, theirs) = make_stdio(terminal)?;
     let mut file = File::from(rustix::fs::memfd_create("order", MemfdFlags::CLOEXEC)?);
@@ -94,7 +96,7 @@ fn start(run_dir: &Path, order: &ExecOrder, terminal: Option<&Terminal>) -> io::
     }
 }
 
-/// Runs a command beside the process of a run directory.
+/// Executes a command beside the process in `run_dir`.
 pub(super) async fn run(run_dir: &Path, command: Command) -> Result<Left, String> {
     let Command { argv, terminal, mut input, output } = command;
     let env = terminal.iter().map(|terminal| ("TERM".to_owned(), terminal.name.clone())).collect();
@@ -125,7 +127,7 @@ async fn talk(
                 Some(ExecEnd::Code(code)) => return Ok(Left::Code(code)),
                 Some(ExecEnd::Signal(signal)) => return Ok(Left::Signal(signal)),
                 None if line == "exit" => break,
-                None => {} // it takes note of a signal
+                None => {} // acknowledgement of a signal
             }
         }
         Err(io::Error::other("the copy has ended, and the command with it"))
@@ -134,8 +136,8 @@ async fn talk(
         let mut to_command = Some(to_command);
         while let Some(piece) = input.recv().await {
             match (piece, &to_command) {
-                (Input::Bytes(bytes), Some(fd)) if write_all(fd, &bytes).await.is_err() => to_command = None, // it reads no more
-                // A terminal has no end; this is what a person would press.
+                (Input::Bytes(bytes), Some(fd)) if write_all(fd, &bytes).await.is_err() => to_command = None, // the command closed its input
+                // A terminal has no EOF, so send Ctrl-D.
                 (Input::End, Some(fd)) if terminal => drop(write_all(fd, &[4]).await),
                 (Input::End, _) => to_command = None,
                 (Input::Resize(size), Some(fd)) if terminal => resize(fd.get_ref(), size)?,
@@ -169,14 +171,14 @@ async fn talk(
         }
     };
     if !all_read {
-        let _ = tokio::time::timeout(REST_MAX, read).await; // something it left in the background holds them
+        let _ = tokio::time::timeout(REST_MAX, read).await; // a background child may hold the pipes open
     }
     Ok(left)
 }
 
 fn watched(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     rustix::fs::fcntl_setfl(&fd, rustix::fs::fcntl_getfl(&fd)? | OFlags::NONBLOCK)?;
-    // SAFETY: the `OwnedFd` is moved in, keeps its number, and is closed by nobody else.
+    // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
     unsafe { AsyncFd::register_with_interest(fd, interest) }.map_err(io::Error::from)
 }
 
@@ -188,7 +190,7 @@ async fn write_all(fd: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Until its end, which a terminal tells as an error, or until nobody takes it.
+/// Forwards output until EOF, which a terminal reports as an error, or until the receiver is dropped.
 async fn pass_on(fd: &AsyncFd<OwnedFd>, errors: bool, output: &tokio::sync::mpsc::Sender<Output>) {
     let mut buffer = vec![0; PIECE_MAX];
     while let Ok(n @ 1..) = fd.async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut buffer[..])?)).await {

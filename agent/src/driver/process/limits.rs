@@ -1,4 +1,4 @@
-//! From a spec's resources to the groups of processes that enforce them. Fails closed.
+//! Enforces a spec's resource limits with cgroups. Fails closed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,36 +15,37 @@ use crate::isolation::{CgroupRoot, DeviceNode, Disk, Group, KEPT_FOR_HOST, Limit
 use crate::ledger::chain;
 use crate::logs::segments;
 
-/// The groups of this agent's workloads, or why there are none.
+/// Manages the cgroups of this agent's workloads.
 pub struct Enforcer {
     root: Result<CgroupRoot, String>,
-    /// Start what asks for limits that cannot be set, and say so.
+    /// Start workloads whose limits cannot be set, and report those limits as unenforced.
     allow_unenforced: bool,
-    /// Of all workloads together: what processes enter beside their groups, and what is not enforced.
+    /// Limit on all workloads together: the shared cgroup files that processes also join, and the reason if it is not
+    /// enforced.
     all: (Vec<PathBuf>, Option<String>),
-    /// The disk that workloads use, or why it cannot be limited.
+    /// The disk that workloads use, or the reason its I/O cannot be limited.
     disk: Result<Disk, String>,
 }
 
-/// A group, if there are any here, and what of the limits is not enforced.
+/// The cgroup of a run, if the host has cgroups, and the limits that are not enforced.
 pub struct Enforced {
     pub group: Option<Arc<Group>>,
     pub unenforced: Vec<String>,
 }
 
-/// What is not enforced where a copy could open devices of others.
+/// Label for device isolation in messages about unenforced limits.
 const DEVICES: &str = "who may open which device";
 
-/// What is not enforced where a copy may keep the disk from others.
+/// Label for disk I/O limits in messages about unenforced limits.
 pub const IO: &str = "how fast it may use the disk";
 
-/// The kernel gives a millisecond in a tenth of a second, or nothing.
+/// Smallest CPU limit in millicores: the kernel's minimum quota is 1 ms per 100 ms period.
 const CPU_LIMIT_MIN: u32 = 10;
 
 const KINDS: [&str; 3] = ["cpu", "memory", "pids"];
 
 impl Enforcer {
-    /// `disk`: a path on the disk that workloads use.
+    /// Opens the parent cgroup `owner`. `disk` is any path on the disk that workloads use.
     pub fn open(owner: &str, allow_unenforced: bool, disk: &Path) -> Self {
         let root = CgroupRoot::open(owner).map_err(|error| chain(&error));
         match &root {
@@ -55,12 +56,12 @@ impl Enforcer {
         Enforcer { root, allow_unenforced, all: Default::default(), disk: Disk::of(disk) }
     }
 
-    /// Keeps all workloads from what the host keeps for itself.
+    /// Limits all workloads together so that they cannot use the host's reserved resources.
     pub fn keep_for_host(mut self, reserved: &HostReserve, memory: Bytes) -> Self {
         if let Ok(root) = &self.root {
             self.all = match root.keep_for_host(reserved, memory) {
                 Ok(enter) => (enter, None),
-                // Nobody asked for it.
+                // No reservation was configured.
                 Err(error) if reserved.is_none() => {
                     tracing::debug!(%error, "no limit for all workloads together");
                     (vec![], None)
@@ -74,7 +75,7 @@ impl Enforcer {
         self
     }
 
-    /// What processes enter beside the groups of their run.
+    /// Returns the shared cgroup files that processes join in addition to their run's cgroup.
     pub fn enter(&self) -> &[PathBuf] {
         &self.all.0
     }
@@ -84,7 +85,7 @@ impl Enforcer {
         self.root.as_ref().map_or("none", CgroupRoot::name)
     }
 
-    /// What cannot be enforced here, each with why.
+    /// Returns the limits that cannot be enforced on this host, each with the reason.
     pub fn unenforced(&self) -> Vec<String> {
         match &self.root {
             Ok(root) => root.missing().iter().chain(&self.all.1).cloned().collect(),
@@ -92,7 +93,8 @@ impl Enforcer {
         }
     }
 
-    /// Makes the group of an attempt with its limits set, or refuses. Blocking.
+    /// Creates the cgroup of an attempt and sets its limits. Fails if a limit cannot be enforced, unless that is
+    /// allowed. Blocking.
     pub fn create(&self, alloc: AllocId, attempt: u32, resources: &Resources, kept_from: &[DeviceNode]) -> Result<Enforced, Reason> {
         let mut unenforced = self.unenforced();
         if let (Some(first), false) = (unenforced.first(), self.allow_unenforced) {
@@ -133,7 +135,7 @@ impl Enforcer {
         }
     }
 
-    /// Sets other limits on the group of a run. What cannot be enforced here stays so. Blocking.
+    /// Changes the limits of a run's cgroup. Limits that this host cannot enforce are skipped. Blocking.
     pub fn resize(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> Result<(), Reason> {
         let Some(group) = self.group(alloc, attempt) else { return Ok(()) };
         let limits = limits_of(&self.unenforced(), resources);
@@ -143,12 +145,13 @@ impl Enforcer {
             _ => {}
         }
         group.resize(&limits).map_err(|error| {
-            let _ = self.limit_io(&group, &before); // it held a moment ago
+            let _ = self.limit_io(&group, &before); // restore the previous limits, which were just in force
             Reason::LimitNotEnforceable { what: error.what(), why: chain(&error) }
         })
     }
 
-    /// A host that cannot limit its disk runs what asks for no limit. The error is for people.
+    /// Applies I/O limits. A host without I/O control accepts workloads that request none. The error is a user-facing
+    /// message.
     fn limit_io(&self, group: &Group, io: &Io) -> Result<(), String> {
         match &self.disk {
             Ok(disk) if !io.is_unlimited() || !group.io_limits(disk).is_unlimited() => group.limit_io(disk, io).map_err(|e| chain(&e)),
@@ -161,12 +164,12 @@ impl Enforcer {
     pub fn holds(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> bool {
         let Some(group) = self.group(alloc, attempt) else { return true };
         let wanted = limits_of(&self.unenforced(), resources);
-        // The kernel counts pages, and a request above the limit is the limit.
+        // The kernel rounds down to pages, and caps the request at the limit.
         let pages = |bytes: Option<u64>| bytes.map(|bytes| bytes & !4095);
         let memory_request = pages(wanted.memory_request.map(|request| request.min(wanted.memory_limit.unwrap_or(request))));
         let wanted = Limits { memory_limit: pages(wanted.memory_limit), memory_request, ..wanted };
         let found = group.read_back();
-        // What is not limited here is whatever it is.
+        // Ignore limits that are not enforced on this host.
         (wanted.cpu_millicores.is_none() || wanted.cpu_millicores == found.cpu_millicores)
             && (wanted.memory_limit.is_none() || wanted.memory_limit == found.memory_limit)
             && wanted.memory_request.zip(found.memory_request).is_none_or(|(wanted, found)| wanted == found)
@@ -174,12 +177,13 @@ impl Enforcer {
             && (resources.io.is_unlimited() || self.disk.as_ref().is_ok_and(|disk| group.io_limits(disk) == resources.io))
     }
 
-    /// The group of an attempt, if it exists.
+    /// Returns the cgroup of an attempt, if it exists.
     pub fn group(&self, alloc: AllocId, attempt: u32) -> Option<Arc<Group>> {
         self.root.as_ref().ok()?.open_group(&group_name(alloc, attempt)).map(Arc::new)
     }
 
-    /// That of a live run. It had one, unless it may do without: one that somebody has removed is missed so.
+    /// Returns the cgroup of a live run. Unless unenforced runs are allowed, it is returned even if missing, so that
+    /// its external removal is detected.
     pub fn group_of_run(&self, alloc: AllocId, attempt: u32) -> Option<Arc<Group>> {
         match &self.root {
             Ok(root) if !self.allow_unenforced => Some(Arc::new(root.group(&group_name(alloc, attempt)))),
@@ -187,7 +191,7 @@ impl Enforcer {
         }
     }
 
-    /// Kills and removes every group but that of the newest attempt of each allocation in `keep`. Blocking.
+    /// Kills and removes every cgroup except that of the newest attempt of each allocation in `keep`. Blocking.
     pub fn sweep(&self, allocs_dir: &Path, keep: &BTreeSet<AllocId>) {
         let Ok(root) = &self.root else { return };
         let newest = |id: &AllocId| Some(group_name(*id, *segments::attempts(&alloc_dir(allocs_dir, *id)).ok()?.last()?));
@@ -196,11 +200,11 @@ impl Enforcer {
         }
     }
 
-    /// Kills and removes every group, then the owner directory. Blocking.
+    /// Kills and removes every cgroup, then their parent. Blocking.
     pub fn remove_all(&self, owner: &str) {
         let Ok(root) = &self.root else { return };
         root.sweep(&BTreeSet::new());
-        // Opened anew: removing takes the value, and ours is shared.
+        // Open a second handle: `remove` consumes it, and this one is shared.
         let removed = CgroupRoot::open(owner).map_err(|e| chain(&e)).and_then(|root| root.remove().map_err(|e| e.to_string()));
         if let Err(error) = removed {
             tracing::warn!(owner, error, "failed to remove the cgroup directory");
@@ -208,7 +212,7 @@ impl Enforcer {
     }
 }
 
-/// Those of the limits that can be set here.
+/// Returns the subset of `resources` that this host can enforce.
 pub fn limits_of(unenforced: &[String], resources: &Resources) -> Limits {
     let can = |kind: &str| !unenforced.iter().any(|u| u.starts_with(kind));
     let Resources { cpu, memory_request, memory_limit, pids, io: _ } = resources;
@@ -224,7 +228,7 @@ fn group_name(alloc: AllocId, attempt: u32) -> String {
     format!("{alloc}.{attempt}")
 }
 
-/// Kills what is in a group and removes it. Blocking.
+/// Kills the processes of a cgroup and removes it. Blocking.
 pub fn end(group: &Group) {
     if !group.kill_all() {
         tracing::error!("processes of a cgroup outlive SIGKILL");

@@ -1,8 +1,8 @@
 //! The process driver: a plain process in its own cgroup, supervised by a runner that outlives the agent.
 //!
-//! [`prepare`] finds out and makes what a start needs, [`limits`] makes the group, [`supervisor`] starts the runner and
-//! finds it again, [`run`] is the live run. One run directory and one group for each attempt:
-//! `<data>/allocs/<alloc>/<attempt>/` and `<owner>/<alloc>.<attempt>`.
+//! [`prepare`] validates and sets up a start, [`limits`] creates the cgroup, [`supervisor`] starts and recovers the
+//! runner, and [`run`] is the live run. Each attempt has one run directory, `<data>/allocs/<alloc>/<attempt>/`, and one
+//! cgroup, `<owner>/<alloc>.<attempt>`.
 
 mod inside;
 pub mod limits;
@@ -42,12 +42,12 @@ use crate::isolation::Group;
 use crate::logs::{retention, segments};
 use crate::volumes;
 
-/// Segments the output of one attempt is kept in; the oldest goes when a new one is begun.
+/// Number of log segments kept per attempt. Starting a new one deletes the oldest.
 const LOG_SEGMENTS: u32 = 4;
 /// File creation mask of workloads.
 const UMASK: u32 = 0o022;
 
-/// What the driver is told of its node.
+/// Node settings for the process driver.
 #[derive(Debug, Clone)]
 pub struct ProcessConfig {
     /// The `optimus-runner` binary.
@@ -55,15 +55,15 @@ pub struct ProcessConfig {
     /// Holds `<alloc>/<attempt>/`; an absolute path.
     pub allocs_dir: PathBuf,
     pub allow_unenforced: bool,
-    /// User of workloads that name none; unset: the agent's own.
+    /// User for workloads that do not specify one. Defaults to the agent's own user.
     pub workload_user: Option<WorkloadUser>,
     /// The node's name, for `OPTIMUS_NODE`.
     pub node: String,
-    /// Cgroup directory that holds the groups.
+    /// Name of the parent cgroup of all runs.
     pub cgroup_owner: String,
-    /// What the host keeps for itself.
+    /// Resources reserved for the host.
     pub reserved: HostReserve,
-    /// What the node offers.
+    /// Devices that the node offers.
     pub devices: Devices,
     /// Holds the volumes; an absolute path.
     pub volumes_dir: PathBuf,
@@ -79,7 +79,8 @@ pub struct ProcessDriver {
 }
 
 impl ProcessDriver {
-    /// Opens the cgroups of this owner. Without any, starts are refused (or allowed, and said so).
+    /// Creates the driver and opens its parent cgroup. Without cgroups, starts are rejected, or with `allow_unenforced`
+    /// reported as unenforced.
     pub fn new(config: ProcessConfig, env: Env) -> Self {
         let enforcer = Enforcer::open(&config.cgroup_owner, config.allow_unenforced, &config.allocs_dir);
         let enforcer = Arc::new(enforcer.keep_for_host(&config.reserved, facts::memory()));
@@ -91,12 +92,12 @@ impl ProcessDriver {
         self.enforcer.version()
     }
 
-    /// Kills and removes everything of this driver, the cgroup directory too.
+    /// Kills and removes all runs of this driver, and the parent cgroup.
     pub async fn remove_all(&self) {
         let (enforcer, owner) = (Arc::clone(&self.enforcer), self.config.cgroup_owner.clone());
         self.blocking(move || {
             enforcer.remove_all(&owner);
-            remove_cgroup_dirs(&owner); // builds of images had some where processes have none
+            remove_cgroup_dirs(&owner); // image builds create cgroups under controllers that processes do not use
         })
         .await;
     }
@@ -125,9 +126,9 @@ impl ProcessDriver {
         };
         let given_up = request.given_up.clone();
         let started = tokio::task::spawn_blocking(move || {
-            let tree = tree; // kept until it is copied
+            let tree = tree; // hold the cache entry until it is copied
             let (supervised, enforced) = this.start_blocking(&request, tree.as_ref().map(Tree::path))?;
-            // If that comes a moment later, whoever gave it up finds it running and ends it.
+            // If the start is cancelled just after this check, the canceller finds the run alive and kills it.
             if given_up.is_cancelled() {
                 supervisor::end_runner(supervised.pidfd.as_fd());
                 enforced.group.iter().for_each(|group| limits::end(group));
@@ -138,13 +139,13 @@ impl ProcessDriver {
         let started = started.await;
         let (supervised, enforced) = match started {
             Ok(started) => started?,
-            // The runtime ends and with it the agent: that is no failed start, and nobody is there to be told.
+            // The runtime is shutting down with the agent. That is not a failed start, so never resolve.
             Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
             Err(panicked) => return Err(StartError::step("start the process", panicked)),
         };
         let group = enforced.group.clone();
         self.live(alloc, attempt, supervised, enforced).map_err(|error| {
-            // Not watched, so not kept.
+            // A run that cannot be supervised must not stay alive.
             if let Some(group) = group {
                 group.kill_all();
             }
@@ -152,7 +153,7 @@ impl ProcessDriver {
         })
     }
 
-    /// `tree`: what it runs from, unpacked; it gets a copy.
+    /// Starts a run. `tree` is its unpacked artifact, of which the run gets a copy.
     fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>) -> Result<(Supervised, Enforced), StartError> {
         let StartRequest { alloc, spec, attempt, files: _, lease: _, given_up: _ } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
@@ -174,7 +175,7 @@ impl ProcessDriver {
             }
         });
         if started.is_err() && fresh {
-            // Nothing ran in it: it must not be found as a run that was lost.
+            // Nothing ran, so recovery must not report this directory as a lost run.
             match fs::remove_dir_all(&run_dir) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(alloc = %alloc.id, attempt, %error, "failed to remove the directory of a failed start");
@@ -185,7 +186,8 @@ impl ProcessDriver {
         started
     }
 
-    /// The newest attempt that has something to tell, and the newest of all. Blocking.
+    /// Returns the newest attempt that left a run or exit record, the highest attempt number, and what was found.
+    /// Blocking.
     fn look_back(&self, alloc: AllocId) -> Option<(u32, u32, Found)> {
         let dir = alloc_dir(&self.config.allocs_dir, alloc);
         let attempts = segments::attempts(&dir).unwrap_or_default();
@@ -193,7 +195,7 @@ impl ProcessDriver {
         for attempt in attempts.into_iter().rev() {
             let found = supervisor::find(&dir.join(attempt.to_string()));
             if !matches!(found, Found::Alive(_)) {
-                // Whatever an ended, lost or interrupted run left.
+                // Kill whatever an ended, lost or interrupted run left behind.
                 if let Some(group) = self.enforcer.group(alloc, attempt) {
                     limits::end(&group);
                 }
@@ -248,7 +250,7 @@ impl ProcessDriver {
     }
 }
 
-/// A run of somebody else's: what is started beside the copies.
+/// Wraps a runner that was launched outside this driver, such as a build step or a lease watchdog, as a [`Run`].
 pub(crate) fn watch(
     env: Env,
     group: Option<Arc<Group>>,
@@ -296,13 +298,13 @@ fn start_file(request: &StartRequest, prepared: &Prepared, group: Option<&Group>
         writable: writable.unwrap_or_default(),
         capabilities,
         gains: false,
-        // As it is now: what comes before may have taken longer than a lease.
+        // Read the latest lease: the preparation may have taken longer than a lease lasts.
         lease_until_ms: lease.as_ref().map(|until| supervisor::since_boot(*until.borrow(), clock)),
         alone: vec![],
     }
 }
 
-/// Removes what only the run itself needed.
+/// Removes the run's private directories.
 fn remove_private(run_dir: &Path) {
     for part in [prepare::TMP, prepare::APP, prepare::LISTS] {
         match fs::remove_dir_all(run_dir.join(part)) {

@@ -1,7 +1,7 @@
-//! Everything that is found out and made before a process is started, each with its own reason to refuse.
+//! Preflight checks and setup before a process starts. Each failure has its own reason.
 //!
-//! Blocking: run off the async threads. What is checked here can change before the process is there; the runner
-//! meets the same errors again and names them the same way.
+//! Blocking, so run it outside the async threads. Checked conditions can change before the process starts; the runner
+//! then hits the same errors and reports the same reasons.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,34 +31,35 @@ use crate::manager::make_dir;
 use crate::ports;
 use crate::volumes;
 
-/// A start with every question answered.
+/// A fully resolved start.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Prepared {
     /// `<allocs>/<alloc>/<attempt>`.
     pub run_dir: PathBuf,
-    /// Looked up by the runner as it was here.
+    /// Command line. The runner resolves the program in the same way as the preflight check.
     pub argv: Vec<String>,
     pub dir: PathBuf,
     pub env: BTreeMap<String, String>,
-    /// Devices of the node it is kept from.
+    /// Devices that the process must not open.
     pub kept_from: Vec<DeviceNode>,
-    /// Volumes it sees at other places: where they are, and where they are seen.
+    /// Bind mounts, as (source, target).
     pub binds: Vec<(PathBuf, PathBuf)>,
-    /// Volumes that are not where they were asked for, and a sandbox that is not there, where that is allowed.
+    /// Mounts and sandboxing that were skipped because `allow_unenforced` is set.
     pub unmounted: Vec<String>,
     pub fence: Fence,
-    /// Unset: the agent's own user, and nothing to change.
+    /// User to switch to. `None` keeps the agent's own user.
     pub user: Option<User>,
 }
 
-/// Directories of a run that go with it: its tmp, its copy of what it runs from, and the lists of users it sees.
+/// Private directories that are removed with the run: its tmp, its copy of the artifact, and its `passwd` and `group`
+/// files.
 pub const TMP: &str = "tmp";
 pub const APP: &str = "app";
 pub const LISTS: &str = "etc";
-/// Users that were given to workloads, beside the directory of allocations.
+/// Directory of assigned dynamic users, a sibling of the allocations directory.
 const USERS: &str = "users";
 
-/// Answers them, and makes the run directory with its private tmp. `tree`: what it gets a copy of.
+/// Resolves a start and creates the run directory with its private tmp. `tree` is the unpacked artifact to copy.
 pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>) -> Result<Prepared, StartError> {
     let StartRequest { alloc, spec, attempt, files, lease: _, given_up: _ } = request;
     prove_ports(alloc, spec)?;
@@ -75,13 +76,13 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     match fs::metadata(&dir) {
         Ok(meta) if meta.is_dir() && may_enter(&meta, &user) => {}
         _ => {
-            // Where this node keeps its copy says nothing to anybody.
+            // The node-local path of the artifact copy would mean nothing to the user.
             let dir = if tree.is_some() { spec.dir.clone().unwrap_or_default() } else { dir.display().to_string() };
             return Err(StartError::here(Reason::DirMissing { dir }));
         }
     }
     let argv = spec.run.argv();
-    // What was built finds its programs as its steps did.
+    // A built workload uses the same PATH as its build steps.
     let usual = environment::default_path();
     let path = spec.build.as_ref().map_or_else(|| usual.to_owned(), |plan| toolchains::path(plan, &dir, usual));
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
@@ -102,12 +103,12 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
     let Volumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, change)?;
     let sandbox = spec.inside.sandbox.unwrap_or_default();
-    // A /tmp of its own, where that hides nothing it needs.
+    // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
     if sandbox != Sandbox::None && users::current().uid == 0 && !in_tmp(&dir) && !in_tmp(&tmp) && !binds.iter().any(|(_, to)| in_tmp(to)) {
         binds.insert(0, (tmp.clone(), "/tmp".into()));
     }
-    // Also in the strictest sandbox a copy may write to its own directory.
+    // Even the strict sandbox allows writes to the run's own copy of the artifact.
     let app = tree.map(|_| run_dir.join(APP));
     let writes =
         [tmp.clone()].into_iter().chain(app).chain(volumes.values().map(PathBuf::from)).chain(binds.iter().map(|(_, to)| to.clone()));
@@ -141,7 +142,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     Ok(Prepared { run_dir, argv, dir, env, kept_from, binds, unmounted, fence, user: change.then_some(user) })
 }
 
-/// Files that are seen at other places too. Only root may mount.
+/// Adds bind mounts for config files that have a target path. Mounting requires root.
 fn place_files(
     made: &Made,
     config: &ProcessConfig,
@@ -164,7 +165,7 @@ fn place_files(
     Ok(())
 }
 
-/// The copy's own directory with what is in its artifact. Whatever a start that was cut off left is replaced.
+/// Copies the artifact into the run directory, replacing any remains of an interrupted start.
 fn own_copy(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: Option<Owner>) -> Result<PathBuf, StartError> {
     let failed = |error: io::Error| StartError::step("copy what it runs from", error);
     let alloc_dir = alloc_dir(&config.allocs_dir, request.alloc.id);
@@ -186,13 +187,13 @@ struct Volumes {
     env: BTreeMap<String, String>,
 }
 
-/// Makes the volumes of the copy, theirs who uses them.
+/// Creates the allocation's volumes, owned by the user it runs as.
 fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, change: bool) -> Result<Volumes, StartError> {
     let mut found = Volumes::default();
     for mut used in volumes::of(&config.volumes_dir, &request.alloc, &request.spec) {
         let failed = |error: io::Error| StartError::step(&format!("prepare volume {}", used.name), error);
         volumes::prepare(&used.dir, change.then_some((user.uid, user.gid))).map_err(failed)?;
-        // Only root may mount.
+        // Mounting requires root.
         if users::current().uid != 0
             && let Some(target) = used.target.take()
         {
@@ -207,7 +208,7 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
                 volumes::prepare_target(target).map_err(|e| StartError::step(&format!("make {}", target.display()), e))?;
                 found.binds.push((used.dir.clone(), target.clone()));
             }
-            // Seen where it is: its user must be able to get there.
+            // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
                 for above in used.dir.ancestors().filter(|_| change) {
                     if !may_enter(&fs::metadata(above).map_err(failed)?, user) {
@@ -222,11 +223,11 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
     Ok(found)
 }
 
-/// The user has rights on the device files: being given a device does not change whose they are.
+/// Checks that the user can access the device files. Assigning a device does not change its owner or mode.
 fn may_open(paths: &[String], user: &User) -> Result<(), StartError> {
     for path in paths.iter().filter(|_| user.uid != 0) {
         let meta = fs::metadata(path).map_err(|error| StartError::step(&format!("look at device file {path}"), error))?;
-        // Reading or writing: which of them it needs, nobody has said.
+        // Read or write access is enough, since the spec does not say which is needed.
         if meta.mode() & (execute_bit(&meta, user) * 6) == 0 {
             let why = format!("user {} may neither read nor write {path}; set `user` to one that may, or the file's mode", user.name);
             return Err(StartError::step("give it its devices", why));
@@ -235,7 +236,8 @@ fn may_open(paths: &[String], user: &User) -> Result<(), StartError> {
     Ok(())
 }
 
-/// A dynamic port in a stranger's hands moves the copy to another one; a fixed port is waited for.
+/// Checks that the allocation's ports are free. A taken dynamic port causes a new placement; a taken fixed port is
+/// retried.
 pub(crate) fn prove_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(), StartError> {
     for (name, port) in &alloc.ports {
         match ports::is_free(*port) {
@@ -244,7 +246,7 @@ pub(crate) fn prove_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(
                 let fixed = spec.ports.iter().any(|p| p.name.as_str() == name && p.fixed.is_some());
                 return Err(StartError { reason: Reason::PortTaken { port: *port, holder: ports::holder(*port) }, elsewhere: !fixed });
             }
-            // A port below 1024 without rights, mostly: the workload could not bind it either.
+            // Usually a port below 1024 without privileges, which the workload could not bind either.
             Err(error) => return Err(StartError::step(&format!("bind port {port}"), error)),
         }
     }
@@ -253,13 +255,13 @@ pub(crate) fn prove_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(
 
 struct Chosen {
     user: User,
-    /// It is not the agent's own.
+    /// Whether the user differs from the agent's.
     change: bool,
-    /// It is the workload's own, whom the host does not know.
+    /// Whether this is a dynamic user, unknown to the host.
     own: bool,
 }
 
-/// Whom to run as.
+/// Selects the user to run as.
 fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<Chosen, StartError> {
     let (spec, current) = (&request.spec, users::current());
     let name = match (&spec.user, &config.workload_user) {
@@ -287,7 +289,7 @@ fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<Chosen,
     Ok(Chosen { user, change: true, own: false })
 }
 
-/// Whether the mode lets the user in. ACLs may say otherwise, which the kernel then has the last word on.
+/// Whether the mode bits let the user enter the directory. ACLs may differ; the kernel has the final say.
 fn may_enter(meta: &fs::Metadata, user: &User) -> bool {
     user.uid == 0 || meta.mode() & execute_bit(meta, user) != 0
 }
@@ -321,7 +323,7 @@ fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<Pa
     Err(if refused { Reason::NotExecutable { command } } else { Reason::CommandNotFound { command } })
 }
 
-/// A tmp nobody else can look into, removed with the attempt.
+/// Creates the private tmp directory, which is removed with the attempt.
 fn make_tmp(run_dir: &Path, user: &User, change: bool) -> Result<PathBuf, StartError> {
     let failed = |error: io::Error| StartError::step("create the private tmp", error);
     let tmp = run_dir.join(TMP);
@@ -331,7 +333,7 @@ fn make_tmp(run_dir: &Path, user: &User, change: bool) -> Result<PathBuf, StartE
     }
     if change {
         chown(&tmp, Some(user.uid), Some(user.gid)).map_err(failed)?;
-        // Its user must be able to get there.
+        // The user must be able to traverse to the directory.
         for above in run_dir.ancestors() {
             let meta = fs::metadata(above).map_err(failed)?;
             if !may_enter(&meta, user) {
@@ -343,7 +345,7 @@ fn make_tmp(run_dir: &Path, user: &User, change: bool) -> Result<PathBuf, StartE
     Ok(tmp)
 }
 
-/// A file only its reader may read. Whatever stands there was left by a start that was cut off.
+/// Writes a payload that only its owner can read, replacing any file left by an interrupted start.
 fn write_payload(path: &Path, payload: &[u8], user: Option<&User>) -> io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt;
@@ -354,7 +356,7 @@ fn write_payload(path: &Path, payload: &[u8], user: Option<&User>) -> io::Result
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o400).open(path)?;
     file.write_all(payload)?;
     match user {
-        // By its handle: its directory is the workload's, who might have put a link in its place by now.
+        // Use the file handle: the workload owns the directory and could have replaced the file with a symlink.
         Some(user) => fchown(&file, Some(user.uid), Some(user.gid)),
         None => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! One live process run: its runner's pidfd, its group, its directory.
+//! One live process run: its runner's pidfd, its cgroup and its directory.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -24,13 +24,13 @@ use crate::metrics::group::GroupFiles;
 
 pub(super) struct ProcessRun {
     env: Env,
-    /// Unset: this host has no cgroups for us, and the start was allowed without.
+    /// `None` if the host has no usable cgroups and the start was allowed without them.
     group: Option<Arc<Group>>,
     run_dir: PathBuf,
     attempt: u32,
     pid: u32,
     started_at: Timestamp,
-    /// On our monotonic clock.
+    /// Start time on the agent's monotonic clock.
     started: Duration,
     unenforced: Vec<String>,
     pidfd: AsyncFd<OwnedFd>,
@@ -47,12 +47,13 @@ impl ProcessRun {
     ) -> io::Result<Self> {
         let Supervised { pidfd, pid, started_at, up } = supervised;
         let started = env.clock.monotonic().saturating_sub(up);
-        // SAFETY: the `OwnedFd` is moved in, keeps its number, and is closed by nobody else.
+        // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
         let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.map_err(io::Error::from)?;
         Ok(ProcessRun { env, group, run_dir, attempt, pid, started_at, started, unenforced, pidfd })
     }
 
-    /// The runner has exited: reads how the run ended, after killing what a killed runner left. Repeatable.
+    /// Reads the exit record after the runner has exited. If the runner was killed, kills the remaining processes.
+    /// Idempotent.
     async fn collect(&self) -> Ended {
         supervisor::reap(self.pidfd.as_fd());
         let (group, run_dir) = (self.group.clone(), self.run_dir.clone());
@@ -80,7 +81,7 @@ impl ProcessRun {
 }
 
 impl Drop for ProcessRun {
-    /// A step of a build that was cut off, say: its runner ends, and nobody is told.
+    /// Reaps the runner if nothing waited for it, as for a cancelled build step.
     fn drop(&mut self) {
         supervisor::reap(self.pidfd.as_fd());
     }
@@ -89,7 +90,7 @@ impl Drop for ProcessRun {
 pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        // The runtime ends and the agent with it: this says nothing of the run, and nobody is there to be told.
+        // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
         Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(io::Error::other(panicked)),
     }
@@ -113,7 +114,8 @@ impl Run for ProcessRun {
     }
     fn wait(&self) -> Boxed<'_, Ended> {
         Box::pin(async {
-            // The readiness is not cleared: a pidfd stays readable. An error means that no event will come: look at once.
+            // Readiness is not cleared, because a pidfd stays readable. An error means that no event will come, so
+            // collect at once.
             drop(self.pidfd.readable().await);
             self.collect().await
         })
@@ -126,7 +128,7 @@ impl Run for ProcessRun {
     }
     fn kill(&self) -> Boxed<'_, Result<(), RunError>> {
         Box::pin(async {
-            // The runner's own way still gives an exit record.
+            // Prefer killing through the runner, which still writes an exit record.
             if let Err(error) = self.ask(Request::Kill).await {
                 tracing::warn!(%error, run_dir = %self.run_dir.display(), "the runner does not answer: killing it too");
                 supervisor::kill_runner(self.pidfd.as_fd());

@@ -1,7 +1,7 @@
-//! What the processes of a copy are kept from, as data: the runner sets it in each of them.
+//! Builds the sandbox policy (seccomp, Landlock, capabilities) that the runner applies to each process of a run.
 //!
-//! The filter names what is refused, not what is allowed: what a new kernel brings, and every program's oddities, go on
-//! working. What it refuses administers a host or is a way into the kernel that workloads have no use for.
+//! The seccomp filter is a denylist, so new system calls and unusual programs keep working. It blocks calls that
+//! administer the host or expose kernel attack surface that workloads do not need.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,10 +10,10 @@ use std::sync::OnceLock;
 use optimus_common::spec::Sandbox;
 use seccompiler::{BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule};
 
-/// What a root user keeps: what Docker leaves one too (capabilities by number).
+/// Capabilities, by number, that a root workload keeps. This is Docker's default set.
 const KEPT: [u32; 14] = [0, 1, 3, 4, 5, 6, 7, 8, 10, 13, 18, 27, 29, 31];
 
-/// Administers the host, or shares more of the kernel than a workload needs.
+/// System calls that administer the host or expose more of the kernel than a workload needs.
 const REFUSED: &[i64] = &[
     libc::SYS_acct,
     libc::SYS_add_key,
@@ -51,28 +51,29 @@ const REFUSED: &[i64] = &[
     libc::SYS_userfaultfd,
     libc::SYS_vhangup,
 ];
+/// Architecture-specific system calls that are also denied.
 #[cfg(target_arch = "x86_64")]
 const REFUSED_HERE: &[i64] = &[libc::SYS_ioperm, libc::SYS_iopl, libc::SYS_kexec_file_load];
 #[cfg(not(target_arch = "x86_64"))]
 const REFUSED_HERE: &[i64] = &[];
-/// In a strict sandbox: looking into other processes of its user.
+/// Also denied in the strict sandbox: inspecting other processes of the same user.
 const REFUSED_STRICTLY: &[i64] = &[libc::SYS_process_vm_readv, libc::SYS_process_vm_writev, libc::SYS_ptrace];
 
-/// Where every program may write.
+/// Device paths that are always writable.
 const DEVICES: [&str; 9] =
     ["/dev/full", "/dev/null", "/dev/ptmx", "/dev/pts", "/dev/random", "/dev/shm", "/dev/tty", "/dev/urandom", "/dev/zero"];
 
-/// What the runner is told.
+/// Sandbox settings passed to the runner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Fence {
     pub seccomp: Vec<Vec<u64>>,
-    /// Unset: wherever its user may.
+    /// Writable paths. `None` leaves write access to the user's normal permissions.
     pub writable: Option<Vec<PathBuf>>,
     pub capabilities: Option<u64>,
 }
 
-/// The fence of a sandbox; `own` are the directories the copy may write to in any case. The error says what this kernel
-/// does not have.
+/// Builds the policy for a sandbox level. `own` lists the directories that are always writable. The error names the
+/// missing kernel feature.
 pub fn fence(sandbox: Sandbox, own: impl IntoIterator<Item = PathBuf>) -> Result<Fence, String> {
     let capabilities = match sandbox {
         Sandbox::None => return Ok(Fence::default()),
@@ -80,7 +81,8 @@ pub fn fence(sandbox: Sandbox, own: impl IntoIterator<Item = PathBuf>) -> Result
         Sandbox::Strict => 0,
     };
     let strict = sandbox == Sandbox::Strict;
-    // SAFETY: asks whether seccomp knows an action, and for the version of Landlock, with no memory of ours but the action.
+    // SAFETY: these calls only query support for a seccomp action and the Landlock version. The only memory passed is
+    // `action`.
     let (no_seccomp, landlock) = unsafe {
         let action: u32 = libc::SECCOMP_RET_ERRNO;
         let no_seccomp = libc::syscall(libc::SYS_seccomp, libc::SECCOMP_GET_ACTION_AVAIL, 0u32, &raw const action) != 0;
@@ -102,7 +104,7 @@ pub fn fence(sandbox: Sandbox, own: impl IntoIterator<Item = PathBuf>) -> Result
 fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
     let refused = REFUSED.iter().chain(REFUSED_HERE).chain(if strict { REFUSED_STRICTLY } else { &[] });
     let mut rules: BTreeMap<i64, Vec<SeccompRule>> = refused.map(|call| (*call, vec![])).collect();
-    // Users of its own would make it root over namespaces, and open all that only root may call.
+    // Deny new user namespaces, in which the workload would be root and could reach root-only kernel code.
     let new_users = |argument| {
         let flag = libc::CLONE_NEWUSER as u64;
         let condition = SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(flag), flag)?;
@@ -115,11 +117,12 @@ fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
         let filter = SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch)?;
         Ok(words(&filter.try_into()?))
     };
-    // What `clone3` is asked for stands where no filter can look; without it programs use `clone`.
+    // The flags of `clone3` are in memory that a filter cannot read. ENOSYS makes programs fall back to `clone`.
     Ok(vec![program(rules, libc::EPERM)?, program([(libc::SYS_clone3, vec![])].into(), libc::ENOSYS)?])
 }
 
-/// A program as the kernel reads it. Calls of the x32 kind, which would pass by under other numbers, are unknown to it.
+/// Encodes a BPF program in the kernel's format. A prologue rejects x32 system calls, whose different numbers would
+/// bypass the filter.
 fn words(program: &BpfProgram) -> Vec<u64> {
     const LOAD: u16 = 0x20;
     const JUMP_IF_AT_LEAST: u16 = 0x35;

@@ -1,8 +1,7 @@
-//! Starting runners, finding those of an earlier agent, and talking to them.
+//! Starts runners, recovers those of a previous agent, and sends them requests.
 //!
-//! A runner is known by its run directory. That one is alive is proven by the lock it holds there, and that a pid is
-//! still its own by boot, start time and a pidfd: a number that is used again is never taken for it. All blocking, and
-//! bounded in time.
+//! A runner is identified by its run directory, and the lock it holds there proves that it is alive. Boot id, start
+//! time and a pidfd confirm its pid, so a reused pid is never mistaken for it. All functions block, for a bounded time.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -23,17 +22,17 @@ use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
 
 use crate::driver::StartError;
 
-/// Longest time from starting a runner to its word that the program runs.
+/// Timeout for a new runner to report that the program has started.
 const WORD_MAX: Duration = Duration::from_secs(20);
-/// Longest wait for the answer to a request.
+/// Timeout for the response to a request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Longest wait for a runner that was found starting.
+/// Maximum wait for a runner that is found in the middle of starting.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 const SETTLE_STEP: Duration = Duration::from_millis(5);
-/// What a broken runner says of itself is read up to here.
+/// Maximum number of bytes read from the stderr of a failed runner.
 const COMPLAINT_MAX: u64 = 400;
 
-/// A runner that lives.
+/// A live runner.
 #[derive(Debug)]
 pub struct Supervised {
     /// Readable once the runner has exited.
@@ -41,25 +40,25 @@ pub struct Supervised {
     /// The workload's main process.
     pub pid: u32,
     pub started_at: Timestamp,
-    /// How long it has been up.
+    /// Uptime of the run.
     pub up: Duration,
 }
 
-/// What is in a run directory.
+/// State of a run directory.
 #[derive(Debug)]
 pub enum Found {
     Alive(Supervised),
     Ended(ExitRecord),
-    /// There was a run; its runner is gone without an exit record.
+    /// There was a run, but its runner is gone and left no exit record.
     Lost(String),
-    /// Nothing runs in it, and nothing will: a runner that was about to start has been prevented.
+    /// Nothing is running and nothing will: any runner that was about to start has been blocked.
     Nothing,
 }
 
-/// Runners of ours that nobody waited for to their end.
+/// Child runners that were still alive when the agent stopped waiting for them, to be reaped later.
 static LEFT: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
-/// Starts a runner and waits until the program has been executed or refused. On an error no runner is left.
+/// Starts a runner and waits until the program has been executed or has failed to start. On error, no runner remains.
 pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Supervised, StartError> {
     bury_left();
     start.write(run_dir).map_err(|e| StartError::step("write the start file", e))?;
@@ -72,7 +71,8 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Superv
     match word.as_deref() {
         Ok("started") => {
             failpoint::hit("agent.started");
-            // It has been read, and holds the workload's environment with what may be secret in it. Most runners have deleted it.
+            // The start file holds the workload's environment, which may contain secrets. The runner has read it, and
+            // most runners have deleted it.
             match fs::remove_file(run_dir.join(START_FILE)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(run_dir = %run_dir.display(), %error, "failed to delete the start file");
@@ -80,7 +80,7 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Superv
                 _ => {}
             }
             find_started(run_dir, &child).map_err(|error| {
-                // Nobody would watch it.
+                // Kill the runner, since nothing would supervise it.
                 let _ = child.kill();
                 let _ = child.wait();
                 StartError::step("find the started process", error)
@@ -113,12 +113,12 @@ fn find_started(run_dir: &Path, child: &Child) -> io::Result<Supervised> {
     if let Some(supervised) = supervised(&run) {
         return Ok(supervised);
     }
-    // It ended at once and its runner with it: our child still, so its pid is its own.
+    // The program and its runner exited immediately. The runner is still an unreaped child, so its pid is valid.
     let pidfd = rustix::process::pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
     Ok(Supervised { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: Duration::ZERO })
 }
 
-/// The word on its stdout; its stderr as an error if it leaves without one.
+/// Reads the status line from the runner's stdout. If it exits without one, its stderr becomes the error.
 fn read_word(child: &mut Child) -> io::Result<String> {
     let (Some(mut out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(io::ErrorKind::BrokenPipe.into()) };
     let deadline = Instant::now() + WORD_MAX;
@@ -155,7 +155,7 @@ fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool> {
     }
 }
 
-/// The same sentence for the same mistake, whether we or the runner met it first.
+/// Maps a runner's start failure to the same reason that the agent's preflight checks report.
 fn refusal(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason {
     let command = || start.argv.first().cloned().unwrap_or_default();
     match (step, errno) {
@@ -179,14 +179,14 @@ fn refusal(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason 
     }
 }
 
-/// The runner of a record, if it is alive and really it.
+/// Opens the runner of a record, if it is alive and its pid has not been reused.
 fn supervised(run: &RunRecord) -> Option<Supervised> {
     if run.boot_id != boot_id() {
         return None;
     }
     let pid = Pid::from_raw(i32::try_from(run.runner_pid).ok()?)?;
     let pidfd = rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok()?;
-    // Looked at after the pidfd was opened: if it is the one now, the pidfd is its.
+    // Check the start time after opening the pidfd: if it matches now, the pidfd refers to the runner.
     let (ticks, _) = start_time(run.runner_pid)?;
     if ticks != run.runner_start_time {
         return None;
@@ -194,14 +194,15 @@ fn supervised(run: &RunRecord) -> Option<Supervised> {
     Some(Supervised { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: up(run.runner_start_time) })
 }
 
-/// A time of our monotonic clock on the one that runners read: milliseconds since boot, suspend counted. Never later than it is.
+/// Converts a time on the agent's monotonic clock to the runners' clock: milliseconds since boot, including suspend.
+/// Errs on the early side.
 pub fn since_boot(at: Duration, clock: &dyn Clock) -> u64 {
     let boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let boot = Duration::new(boot.tv_sec.max(0) as u64, boot.tv_nsec.max(0) as u32);
     (boot + at.saturating_sub(clock.monotonic())).as_millis() as u64
 }
 
-/// Time since a start in clock ticks since boot.
+/// Returns the uptime of a process, given its start time in clock ticks since boot.
 fn up(start_ticks: u64) -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = Duration::new(now.tv_sec.max(0) as u64, now.tv_nsec.max(0) as u32);
@@ -209,7 +210,7 @@ fn up(start_ticks: u64) -> Duration {
     now.saturating_sub(started)
 }
 
-/// Looks into a run directory. What is found starting is waited for.
+/// Determines the state of a run directory, waiting for a runner that is still starting.
 pub fn find(run_dir: &Path) -> Found {
     let deadline = Instant::now() + SETTLE_MAX;
     loop {
@@ -222,7 +223,7 @@ pub fn find(run_dir: &Path) -> Found {
     }
 }
 
-/// Unset: a runner is there but has not said yet what it runs, or is just leaving.
+/// Inspects a run directory once. Returns `None` if a runner has not yet written its run record, or is exiting.
 fn look(run_dir: &Path) -> io::Result<Option<Found>> {
     if let Some(exit) = ExitRecord::read(run_dir)? {
         return Ok(Some(Found::Ended(exit)));
@@ -234,14 +235,14 @@ fn look(run_dir: &Path) -> io::Result<Option<Found>> {
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => Ok(RunRecord::read(run_dir)?.and_then(|run| supervised(&run)).map(Found::Alive)),
         Err(TryLockError::Error(error)) => Err(error),
-        // No runner is alive. While we hold the lock none can begin; without its start file none will.
+        // No runner is alive. None can start while this lock is held, and none will start once the start file is gone.
         Ok(()) => {
             match fs::remove_file(run_dir.join(START_FILE)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                 _ => {}
             }
             if let Some(exit) = ExitRecord::read(run_dir)? {
-                return Ok(Some(Found::Ended(exit))); // it left between our two looks
+                return Ok(Some(Found::Ended(exit))); // the runner exited between the two reads
             }
             Ok(Some(match RunRecord::read(run_dir)? {
                 Some(run) if run.boot_id != boot_id() => Found::Lost("the host was restarted".to_owned()),
@@ -252,7 +253,7 @@ fn look(run_dir: &Path) -> io::Result<Option<Found>> {
     }
 }
 
-/// Asks a runner for something. One that has ended meanwhile needs no asking.
+/// Sends a request to a runner. Succeeds if the runner has already exited.
 pub fn ask(run_dir: &Path, request: Request) -> io::Result<()> {
     match answer(run_dir, request) {
         Ok(_) => Ok(()),
@@ -261,7 +262,7 @@ pub fn ask(run_dir: &Path, request: Request) -> io::Result<()> {
     }
 }
 
-/// Lines of output a live runner has had to drop; unset if it does not say.
+/// Returns the number of log lines that a live runner has dropped, or `None` if it does not answer.
 pub fn dropped_lines(run_dir: &Path) -> Option<u64> {
     answer(run_dir, Request::Status).ok().and_then(|line| Status::decode(&line)).map(|status| status.dropped_lines)
 }
@@ -271,9 +272,9 @@ fn has_left(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
 }
 
-/// A connection to the runner, whose answers are not waited for longer than [`ANSWER_MAX`].
+/// Connects to the runner, with [`REQUEST_TIMEOUT`] on reads and writes.
 pub fn connect(run_dir: &Path) -> io::Result<UnixStream> {
-    // Through the descriptor: the path of a socket may have 107 bytes only.
+    // Connect through the directory's descriptor, because socket paths are limited to 107 bytes.
     let dir = File::open(run_dir)?;
     let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()))?;
     stream.set_read_timeout(Some(ANSWER_MAX))?;
@@ -293,22 +294,22 @@ fn answer(run_dir: &Path, request: Request) -> io::Result<String> {
     }
 }
 
-/// Kills a runner that does not obey; the workload's main process dies with it.
+/// Kills an unresponsive runner. The workload's main process dies with it.
 pub fn kill_runner(pidfd: BorrowedFd<'_>) {
     if let Err(error) = rustix::process::pidfd_send_signal(pidfd, Signal::KILL) {
         tracing::debug!(%error, "the runner had gone");
     }
 }
 
-/// The same, and waits a moment for its end. Blocking.
+/// Kills a runner and waits briefly for it to exit. Blocking.
 pub fn end_runner(pidfd: BorrowedFd<'_>) {
     kill_runner(pidfd);
-    let _ = readable(pidfd, Instant::now() + ANSWER_MAX); // one that takes longer is buried later
+    let _ = readable(pidfd, Instant::now() + ANSWER_MAX); // a slower runner is reaped later
     reap(pidfd);
 }
 
-/// Takes the exit of a runner that is our child, so that it is no zombie; of one that lives, as soon as another one begins or ends
-/// after it. One of an earlier agent is somebody else's.
+/// Reaps a runner that is a child of this agent, so that it does not become a zombie. One that is still alive is reaped
+/// when a later runner starts or ends. Runners of a previous agent have another parent.
 pub fn reap(pidfd: BorrowedFd<'_>) {
     bury_left();
     if !bury(pidfd)
@@ -322,12 +323,12 @@ fn bury_left() {
     LEFT.lock().unwrap_or_else(PoisonError::into_inner).retain(|pidfd| !bury(pidfd.as_fd()));
 }
 
-/// False: it is our child and lives.
+/// Tries to reap a runner. Returns false if it is a child that is still alive.
 fn bury(pidfd: BorrowedFd<'_>) -> bool {
     !matches!(rustix::process::waitid(WaitId::PidFd(pidfd), WaitIdOptions::EXITED | WaitIdOptions::NOHANG), Ok(None))
 }
 
-/// How long a run was up and how it ended, as people are told.
+/// Converts an exit record to the user-facing reason, which includes the run's duration.
 pub fn reason(record: ExitRecord) -> Reason {
     use optimus_common::reason::{Exit, Oom};
     use optimus_common::units::Bytes;
@@ -338,7 +339,8 @@ pub fn reason(record: ExitRecord) -> Reason {
             let oom = (oom_kills > 0).then_some(Oom { limit, peak: peak.map_or(limit, Bytes), kills: oom_kills });
             let exit = Exit { code, signal, oom, at: Timestamp(ended_at_ms), ran_for: Span(ran_for_ms) };
             match oom {
-                // A child was killed and the main process left content: its own verdict counts.
+                // Lease expiry takes precedence. If only a child was OOM-killed and the main process exited with 0, the
+                // exit code wins.
                 _ if lease_over => Reason::LeaseEnded { exit },
                 Some(oom) if code != Some(0) => Reason::OutOfMemory { exit, oom },
                 _ => Reason::Exited { exit },
