@@ -1,11 +1,12 @@
-//! Who may use a route, and what is noted of it.
+//! Route authorization and audit logging.
 //!
-//! [`admit`] runs before every handler. A route with `{project}` (and `{env}`) in its path is allowed or refused as a whole.
-//! One of [`Place::Rows`] is allowed to whoever may do it somewhere; its handler shows and takes only what
-//! [`Ctx::sees`](super::context::Ctx::sees) and [`Ctx::allow`](super::context::Ctx::allow) let through.
+//! [`authorize`] runs before every handler. A route with `{project}` (and `{env}`) in its path is allowed or denied as
+//! a whole. A [`ScopeSource::Rows`] route is open to any principal that has the permission in some scope. Its handler
+//! then returns and accepts only what [`Ctx::can_see`](super::context::Ctx::can_see) and
+//! [`Ctx::require`](super::context::Ctx::require) permit.
 //!
-//! Everything that changes something is told in the audit log: in the same entry of the Raft log as the change, or, where
-//! there is none, by [`Notes`], as attempts are that were denied.
+//! Every change is recorded in the audit log, in the same Raft log entry as the change. Changes without a Raft entry,
+//! and denied attempts, go through [`AuditBuffer`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,27 +29,27 @@ use super::routes::{Place, Route};
 use crate::auth::{Attempt, AuthError, Permission, Principal, Scope, Who};
 use crate::store::{Acting, Store};
 
-/// Whom a handler works for, and what was allowed.
+/// The authenticated principal of a request and the permission it was granted.
 #[derive(Debug, Clone)]
 pub(crate) struct Admitted {
     pub principal: Principal,
     pub permission: Permission,
-    /// Unset: the handler looks at each row.
+    /// Scope of the check. `None` if the handler checks each row.
     pub at: Option<Scope>,
 }
 
 impl Admitted {
-    /// Whether it would still be allowed.
+    /// Returns whether the request would still be allowed for the refreshed `principal`.
     fn holds_for(&self, principal: &Principal) -> bool {
         match &self.at {
             Some(at) => principal.may(self.permission, at),
-            // What is seen of a list may have changed in any way.
+            // Any change to the principal may change which rows of a list are visible.
             None => *principal == self.principal,
         }
     }
 }
 
-/// Where a route acts, by its path.
+/// Derives a route's scope from its path parameters.
 fn place(params: &[(String, String)]) -> Result<Scope, ApiError> {
     let name = |wanted: &str| {
         let found = params.iter().find(|(name, _)| name == wanted);
@@ -58,7 +59,7 @@ fn place(params: &[(String, String)]) -> Result<Scope, ApiError> {
     Scope::new(project, environment).ok_or_else(|| ApiError::internal("a route names an environment without its project"))
 }
 
-/// The refusal that says as much as they may know.
+/// Builds the error for a denied request, without revealing scopes that the principal may not know about.
 pub(crate) fn refusal(principal: &Principal, permission: Permission, at: &Scope) -> AuthError {
     match at {
         Scope::Everything => AuthError::Forbidden(permission),
@@ -67,7 +68,7 @@ pub(crate) fn refusal(principal: &Principal, permission: Permission, at: &Scope)
     }
 }
 
-/// Lets a request in, or says why not.
+/// Authenticates a request and checks the route's permission.
 pub(crate) async fn admit(
     shared: &Shared,
     trace: &Trace,
@@ -87,7 +88,7 @@ pub(crate) async fn admit(
     }
     let attempt = Attempt { method, headers, address: trace.client, now: clock.monotonic(), at: clock.now() };
     let noted = |principal: Option<&Principal>, error: &AuthError| {
-        // A page that asks whether it is logged in is no attempt at anything.
+        // Missing credentials are not audited: the console sends such requests to check whether it is logged in.
         if *error != AuthError::Missing {
             shared.notes.denied(store, actor(trace, principal, route, path), error.to_string());
         }
@@ -124,7 +125,7 @@ pub(crate) async fn admit(
     Ok(Admitted { principal, permission, at })
 }
 
-/// Who asked for what, for the audit log.
+/// Describes the caller and the operation for the audit log.
 pub(crate) fn actor(trace: &Trace, principal: Option<&Principal>, route: &Route, path: &str) -> Actor {
     let (who, by) = match principal.map(|principal| (principal.who(), principal.name())) {
         None | Some((Who::Anonymous, _)) => ("nobody known".to_owned(), None),
@@ -137,34 +138,35 @@ pub(crate) fn actor(trace: &Trace, principal: Option<&Principal>, route: &Route,
     Actor { who, by, address: trace.client.to_string(), verb, object: path.to_owned(), request, trace: trace_id }
 }
 
-/// Whether a use of the route is told in the audit log when it succeeds.
+/// Returns whether a successful request to the route is recorded in the audit log.
 fn is_told(route: &Route, parts: &Parts) -> bool {
     use Permission::{Actions, Exec, Files, Forward, Route as Routing};
-    // These begin as a GET.
+    // These operations start as a GET.
     if [Exec, Actions, Forward, Files].contains(&route.permission) {
         return true;
     }
     if route.method.is_safe() {
         return false;
     }
-    // Routers say every few seconds what they have taken on. A plan, a ticket, a part of a file and a dry run change nothing;
-    // the changes of a batch are told each.
+    // Ingress proxies report their applied configuration every few seconds. Plans, tickets, upload chunks and dry runs
+    // change nothing, and the changes in a batch are audited individually.
     let idle =
         route.permission == Routing || ["/v1/plan", "/v1/batch", "/v1/stream-tickets", "/v1/artifacts/{digest}"].contains(&route.path);
-    // Where nothing can be rehearsed the word is not even read.
+    // Routes without dry-run support ignore the `dry_run` parameter.
     let is_asked = |parameter: &RefOr<Parameter>| matches!(parameter, RefOr::T(parameter) if parameter.name == "dry_run");
     let rehearses = route.operation.parameters.iter().flatten().any(is_asked);
     let rehearsed = rehearses && parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dry_run=true"));
     !(idle || rehearsed)
 }
 
-/// On whose behalf a handler proposes; unset for one that changes nothing. People who log in are known only to the handler.
+/// Returns the audit context for a handler's proposals, or `None` if the route changes nothing. Also `None` for public
+/// routes: during a login, only the handler knows the user.
 pub(crate) fn acting(trace: &Trace, admitted: &Admitted, route: &Route, parts: &Parts) -> Option<Arc<Acting>> {
     let told = is_told(route, parts) && route.permission != Permission::Public;
     told.then(|| Arc::new(Acting::new(actor(trace, Some(&admitted.principal), route, parts.uri.path()))))
 }
 
-/// Notes a change that left no entry of its own: a code was made, leadership was handed over.
+/// Audits a successful change that wrote no Raft entry of its own, such as creating a code or transferring leadership.
 pub(crate) fn conclude(shared: &Shared, acting: &Acting, answer: &Result<Response, ApiError>) {
     let status = answer.as_ref().map_or_else(|error| error.status, |response| response.status());
     if !acting.has_proposed() && status.is_success() {
@@ -172,9 +174,9 @@ pub(crate) fn conclude(shared: &Shared, acting: &Acting, answer: &Result<Respons
     }
 }
 
-/// Resolves when what was allowed no longer is. For answers that go on for long.
+/// Resolves when the request's authorization is revoked. Used to end long-running responses.
 pub(crate) async fn revoked(shared: Arc<Shared>, admitted: Admitted) {
-    /// Leaves most of [`crate::auth::confirm::REVOKED_WITHIN`] for the state to arrive.
+    /// Leaves most of [`crate::auth::state_freshness::REVOKED_WITHIN`] for the state to replicate.
     const LOOK_EVERY: Duration = Duration::from_secs(1);
     let (store, auth) = (&shared.deps.store, &shared.deps.auth);
     if !matches!(admitted.principal.who(), Who::User(..)) {
@@ -190,7 +192,8 @@ pub(crate) async fn revoked(shared: Arc<Shared>, admitted: Admitted) {
     }
 }
 
-/// A file that goes out for as long as its reader may have it. It breaks off then, so that nobody takes it for whole.
+/// Streams a file until access is revoked. The stream then ends with an error, so that the client cannot mistake the
+/// partial file for a complete one.
 pub(crate) fn while_allowed(
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     revoked: impl Future<Output = ()> + Send + 'static,
@@ -205,21 +208,22 @@ pub(crate) fn while_allowed(
     })
 }
 
-/// Rows that wait for their entry in the Raft log, at most. Each is one of its kind: others like it are counted in it.
+/// Maximum number of distinct audit entries waiting to be proposed. Repeats of an entry only increment its count.
 const NOTES_MAX: usize = 64;
-/// What is noted goes up after this.
+/// Delay before the first flush.
 const NOTED_AFTER: Duration = Duration::from_millis(500);
-/// And not more often than this, so that whoever is denied all the time cannot fill the log and push out the rest.
+/// Minimum interval between flushes, so that a client that is constantly denied cannot push other entries out of the
+/// audit log.
 const NOTED_EVERY: Duration = Duration::from_secs(10);
 
-/// What goes into the audit log without a change of the state.
+/// Buffers audit entries that have no accompanying state change.
 #[derive(Default)]
 pub(crate) struct Notes(Arc<Mutex<Pending>>);
 
 #[derive(Default)]
 struct Pending {
     entries: BTreeMap<(String, String, String), AuditEntry>,
-    /// A task sees to them.
+    /// Whether a flush task is running.
     going_up: bool,
 }
 
@@ -230,7 +234,7 @@ impl Notes {
 
     pub fn add(&self, store: &Store, actor: Actor, result: AuditResult) {
         let at: Timestamp = store.env.clock.now();
-        // Of strangers one row is enough: they could make up everything else.
+        // Unauthenticated callers share one entry, because they control every other field.
         let verb = if actor.who == "nobody known" { String::new() } else { actor.verb.clone() };
         let key = (actor.who.clone(), verb, result.to_string());
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -247,7 +251,7 @@ impl Notes {
     }
 }
 
-/// Proposes what was noted, until there is nothing more.
+/// Proposes the buffered entries until the buffer is empty.
 async fn go_up(notes: Arc<Mutex<Pending>>, store: Store) {
     let mut pause = NOTED_AFTER;
     loop {
@@ -265,7 +269,7 @@ async fn go_up(notes: Arc<Mutex<Pending>>, store: Store) {
             Ok(_) => {
                 let mut pending = notes.lock().unwrap_or_else(PoisonError::into_inner);
                 pending.entries.retain(|_, held| {
-                    // Those that came meanwhile are still to be told.
+                    // Keep the occurrences that arrived during the proposal for the next flush.
                     let told = sent.iter().find(|told| told.actor == held.actor && told.result == held.result).map_or(0, |told| told.times);
                     held.times -= told;
                     held.times > 0

@@ -1,4 +1,4 @@
-//! Who sent a request: the other end of the connection, or the one a proxy names that we were told to believe.
+//! Determines a request's client IP: the peer address, or the address forwarded by a trusted proxy.
 
 use std::net::IpAddr;
 
@@ -7,10 +7,11 @@ use optimus_common::Network;
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// Proxies looked at behind each other.
+/// Maximum number of proxy hops examined.
 const HOPS_MAX: usize = 16;
 
-/// The client of a request. Headers count only as far as trusted proxies wrote them: from the end.
+/// Returns the client IP of a request. Forwarding headers are read from right to left, and only as far as trusted
+/// proxies wrote them.
 pub(crate) fn client(proxies: &[Network], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let trusted = |address: IpAddr| proxies.iter().any(|network| network.holds(address));
     if !trusted(peer) {
@@ -31,7 +32,7 @@ pub(crate) fn client(proxies: &[Network], peer: IpAddr, headers: &HeaderMap) -> 
     };
     let mut client = peer;
     for hop in hops {
-        // One that cannot be read is as far as we know.
+        // Stop at the first hop that cannot be parsed.
         let Some(hop) = hop else { break };
         client = hop;
         if !trusted(hop) {
@@ -41,7 +42,7 @@ pub(crate) fn client(proxies: &[Network], peer: IpAddr, headers: &HeaderMap) -> 
     client
 }
 
-/// `192.0.2.1`, `192.0.2.1:80`, `"[2001:db8::1]:80"`.
+/// Parses `192.0.2.1`, `192.0.2.1:80` or `"[2001:db8::1]:80"`.
 fn address(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
     if let Some(rest) = text.strip_prefix('[') {

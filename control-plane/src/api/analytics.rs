@@ -1,6 +1,7 @@
-//! What this server was asked lately: by route, by client, and the slowest.
+//! Statistics on this server's recent requests: per route, per client, and the slowest requests.
 //!
-//! Two halves of time: the present one fills, the one before is whole. Everything in them is bounded.
+//! Data is kept in two time windows: the current one, which is filling, and the previous one, which is complete. All
+//! collections are bounded.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,24 +13,24 @@ use optimus_common::api::analytics::{ClientFigures, RouteFigures, SlowRequest};
 
 use crate::metrics::method_word;
 
-/// Length of a half.
+/// Length of one window.
 const HALF: Duration = Duration::from_secs(30 * 60);
-/// Clients counted in a half; further ones are `others`.
+/// Maximum number of clients tracked per window; further ones are counted as `others`.
 const CLIENTS_MAX: usize = 1000;
-/// Slowest requests remembered, and clients shown.
+/// Number of slowest requests kept, and of clients reported.
 const SLOWEST_SHOWN: usize = 20;
 const CLIENTS_SHOWN: usize = 20;
-/// Buckets of a histogram: eight for each doubling, from a microsecond to more than an hour.
+/// The latency histogram has eight buckets per doubling, from one microsecond to over an hour.
 const PER_DOUBLING: f64 = 8.0;
 const BUCKETS: usize = 32 * PER_DOUBLING as usize;
 
-/// One answered request.
+/// A completed request.
 pub(crate) struct Answered<'a> {
     pub method: &'a Method,
     pub route: &'static str,
     pub status: StatusCode,
     pub took: Duration,
-    /// A route that waits on request is not slow.
+    /// The client asked the handler to wait (long poll), so the duration is left out of the latency statistics.
     pub waited: bool,
     pub client: &'a str,
     pub request_id: &'a str,
@@ -47,7 +48,7 @@ struct Halves {
 #[derive(Default, Clone)]
 struct Half {
     since: Option<Timestamp>,
-    /// By method and route.
+    /// Keyed by method and route.
     routes: BTreeMap<(&'static str, &'static str), Route>,
     clients: BTreeMap<String, (u64, u64)>,
     slowest: Vec<SlowRequest>,
@@ -67,7 +68,7 @@ impl Default for Route {
     }
 }
 
-/// What was found, but for what others know.
+/// Aggregated request statistics. The handler adds data from other components.
 pub(crate) struct Found {
     pub since: Timestamp,
     pub requests: u64,
@@ -77,7 +78,7 @@ pub(crate) struct Found {
     pub clients: Vec<ClientFigures>,
 }
 
-/// The kind of an error.
+/// Maps an error status to its category.
 fn kind(status: StatusCode) -> Option<&'static str> {
     Some(match status.as_u16() {
         401 | 403 => "denied",
@@ -97,7 +98,7 @@ fn bucket(took: Duration) -> usize {
 }
 
 impl Route {
-    /// Upper end of the bucket that a share of the requests does not exceed, in milliseconds.
+    /// Returns the upper bound of the bucket that contains the given quantile, in milliseconds.
     fn quantile(&self, share: f64) -> f64 {
         let wanted = (self.requests as f64 * share).ceil() as u64;
         let mut seen = 0;
@@ -203,7 +204,7 @@ impl Halves {
         let since = *self.present.since.get_or_insert(now);
         if now.since(since).as_duration() >= HALF {
             let ended = std::mem::replace(&mut self.present, Half { since: Some(now), ..Half::default() });
-            // After a long silence the half before is of no interest.
+            // Discard the previous window after a long idle period.
             self.before = if now.since(since).as_duration() < 2 * HALF { ended } else { Half::default() };
         }
     }

@@ -1,23 +1,24 @@
-//! Answers are made smaller on the way, for clients that can read them so: a page of a hundred workloads to a tenth.
+//! Response compression for clients that accept it. A page of 100 workloads shrinks to a tenth of its size.
 
 use axum::body::HttpBody;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use tower_http::compression::{CompressionLayer, CompressionLevel, Predicate};
 
-/// Smaller answers fit a packet or two as they are.
+/// Smaller responses already fit in a packet or two.
 const WORTH_IT: u64 = 2048;
 
-/// Whether an answer is worth it.
+/// Selects the responses to compress.
 ///
-/// What was just made (201) may hold a credential. Beside text that somebody else has chosen, its length would tell of it.
+/// A 201 response is never compressed, because it may contain a credential. Next to attacker-chosen text, the
+/// compressed length would leak the credential.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Worth;
 
 impl Predicate for Worth {
     fn should_compress<B: HttpBody>(&self, response: &http::Response<B>) -> bool {
         let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
-        // Streams have no length: they go on as they come.
+        // Streams have no known length and are passed through.
         response.status() == StatusCode::OK && is_json && response.body().size_hint().exact().is_some_and(|size| size >= WORTH_IT)
     }
 }
@@ -26,7 +27,7 @@ pub(crate) fn layer() -> CompressionLayer<Worth> {
     CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(Worth)
 }
 
-/// The tag of an answer that was changed on the way is that of its meaning, no longer that of its bytes.
+/// Marks the ETag of a compressed response as weak: the tag then identifies the content, not the exact bytes.
 pub(crate) fn weaken(headers: &mut HeaderMap) {
     if !headers.contains_key(CONTENT_ENCODING) {
         return;

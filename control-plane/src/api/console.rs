@@ -1,7 +1,7 @@
-//! The web console's files, embedded into the binary.
+//! Serves the web console's files, which are embedded in the binary.
 //!
-//! They are the same for everybody and hold nothing of the cluster; what the page shows it asks of the API, with the
-//! session of who looks. `web/` is their source, `build.rs` embeds them.
+//! The files are the same for all users and contain no cluster data. The console fetches its data from the API with the
+//! user's session. The source is in `web/`, and `build.rs` embeds it.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -19,19 +19,19 @@ pub(super) struct File {
 include!(concat!(env!("OUT_DIR"), "/console_files.rs"));
 
 const INDEX: &str = "index.html";
-/// Files below have a hash of their content in their names.
+/// Files under this prefix have a content hash in their names.
 const HASHED: &str = "assets/";
-/// Paths that are never a page: a program that misspells one gets the API's error, not HTML.
+/// Top-level paths that never serve a page, so that a client with a misspelled URL gets an API error instead of HTML.
 const NOT_PAGES: [&str; 5] = ["v1", "metrics", "federate", "healthz", "readyz"];
 
-/// Everything from here, nothing inline, nobody's frame.
+/// Content Security Policy: same-origin resources only, no inline code, no framing.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; object-src 'none'";
 
 const NOT_BUILT: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Optimus</title>\
 <h1>The console is not in this binary</h1>\
 <p>It was built without it. Build the console with <code>scripts/web build</code>, then the binary again. The API and the command line work without it.";
 
-/// The answer to a request for a file or a page of the console; none for everything else.
+/// Returns the response for a console file or page, or `None` for any other request.
 pub(super) fn page<B>(request: &Request<B>) -> Option<Response> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
@@ -45,7 +45,7 @@ pub(super) fn page<B>(request: &Request<B>) -> Option<Response> {
     if NOT_PAGES.contains(&first) || path.starts_with(HASHED) || !accepts.contains("text/html") {
         return None;
     }
-    // Pages have paths of their own, which the script reads.
+    // The console routes on the client, so every page path serves the index.
     Some(match FILES.iter().find(|file| file.path == INDEX) {
         Some(index) => answer(index, request.headers()),
         None => {
@@ -57,7 +57,7 @@ pub(super) fn page<B>(request: &Request<B>) -> Option<Response> {
     })
 }
 
-/// Whether the binary has the console.
+/// Returns whether the console is embedded in this binary.
 pub fn is_built() -> bool {
     !FILES.is_empty()
 }

@@ -1,4 +1,4 @@
-//! What a handler gets, and how it answers.
+//! The request context passed to handlers, with helpers for reading state and building responses.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -28,22 +28,23 @@ use crate::auth::{Permission, Principal, Scope};
 use crate::store::Store;
 
 pub const OPTIMUS_INDEX: HeaderName = HeaderName::from_static("optimus-index");
-/// How old what this server knows is, on answers to stale reads: a span, or `unknown` if it has not caught up since its start.
+/// Header on responses to stale reads that gives the age of this server's state: a duration, or `unknown` if the server
+/// has not caught up since it started.
 pub const OPTIMUS_STALENESS: HeaderName = HeaderName::from_static("optimus-staleness");
 pub const OPTIMUS_LEADER: HeaderName = HeaderName::from_static("optimus-leader");
 
-/// How fresh a read must be.
+/// Consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
-    /// Not older than any write acknowledged before the request. The default; needs a leader.
+    /// Reflects every write acknowledged before the request. This is the default and requires a leader.
     #[default]
     Linearizable,
-    /// What this server knows, leader or not.
+    /// Reads this server's local state, whether or not it is the leader.
     Stale,
 }
 
-/// What a read asks of the state it is answered from.
+/// A read's freshness requirements.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Freshness {
     pub consistency: Option<Consistency>,
@@ -51,31 +52,32 @@ pub(crate) struct Freshness {
     pub max_staleness: Option<Span>,
 }
 
-/// Longest wait for `min_index`; a linearizable read takes no longer either.
+/// Maximum time to wait for `min_index`. A linearizable read has the same limit.
 pub const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
-/// One request whose permission has been checked.
+/// Context of one authorized request.
 pub(crate) struct Ctx {
     pub shared: Arc<Shared>,
     pub trace: Arc<Trace>,
     pub route: &'static Route,
     pub admitted: Admitted,
-    /// Of the API: 1, 2 ...
+    /// API version: 1, 2 and so on.
     pub version: u8,
-    /// What is told of the present is told of this moment: two answers to one request differ only if something has changed.
+    /// Time at which the request arrived. Views use it as "now", so two renderings of one request differ only if the
+    /// state has changed.
     pub came_at: Timestamp,
     shape: Shape,
     params: Vec<(String, String)>,
     pub parts: Parts,
-    /// In a mutex only because a body is not `Sync`, and a handler's future must be `Send`.
+    /// The mutex is only needed because a body is not `Sync` and a handler's future must be `Send`.
     body: Mutex<Option<Body>>,
-    /// What tells a retry, if the body is not what was sent.
+    /// The bytes that identify a retry, if the body was replaced.
     asked: Option<Vec<u8>>,
-    /// Answered from this state, whatever was asked for.
+    /// If set, reads use this state regardless of the requested consistency.
     at: Option<Arc<State>>,
-    /// Age of a stale read's state; empty for others.
+    /// Age of the state used by a stale read. Unset for other reads.
     staleness: OnceLock<Option<Span>>,
-    /// What [`Ctx::sees`] was asked last, and said.
+    /// Caches the last argument and result of [`Ctx::can_see`].
     last_seen: Mutex<Option<(WorkloadKey, bool)>>,
 }
 
@@ -109,7 +111,8 @@ impl Ctx {
         }
     }
 
-    /// The same request once more, to be answered from `state`, or from that it asks for. It has no body.
+    /// Clones the request without its body. The clone reads from `state` if given, and otherwise with the requested
+    /// consistency.
     pub fn again(&self, state: Option<Arc<State>>) -> Self {
         Ctx {
             shared: self.shared.clone(),
@@ -133,9 +136,9 @@ impl Ctx {
         &self.admitted.principal
     }
 
-    /// Whether a workload may be shown. Every list asks it for every row.
+    /// Returns whether the principal may see a workload. Lists call this for every row.
     pub fn sees(&self, key: &WorkloadKey) -> bool {
-        // Rows of one environment mostly follow each other.
+        // Rows of the same environment are usually adjacent.
         let mut last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((of, sees)) = &*last
             && of.project == key.project
@@ -148,7 +151,7 @@ impl Ctx {
         sees
     }
 
-    /// Refuses what the principal may not do in a place that only the body or the query names.
+    /// Checks a permission in a scope that is named only in the body or the query. A denial is audited.
     pub fn allow(&self, permission: Permission, at: &Scope) -> Result<(), ApiError> {
         if self.principal().may(permission, at) {
             return Ok(());
@@ -163,46 +166,46 @@ impl Ctx {
         &self.shared.deps.store
     }
 
-    /// A parameter of the path, decoded. Names are those of the route's template.
+    /// Returns a decoded path parameter. `name` is its name in the route template.
     pub fn param(&self, name: &str) -> Result<&str, ApiError> {
         let found = self.params.iter().find(|(n, _)| n == name);
         found.map(|(_, value)| value.as_str()).ok_or_else(|| ApiError::internal(format!("the route has no parameter {name}")))
     }
 
-    /// A name in the path.
+    /// Parses a path parameter as a [`Name`].
     pub fn name(&self, param: &str) -> Result<Name, ApiError> {
         Name::new(self.param(param)?).map_err(|error| ApiError::bad_request(format!("{param}: {error}")))
     }
 
-    /// The workload of `/v1/projects/{project}/envs/{env}/workloads/{workload}…`.
+    /// Returns the workload key from `/v1/projects/{project}/envs/{env}/workloads/{workload}…`.
     pub fn workload_key(&self) -> Result<WorkloadKey, ApiError> {
         Ok(WorkloadKey { project: self.name("project")?, environment: self.name("env")?, workload: self.name("workload")? })
     }
 
-    /// The query parameters; unknown, doubled or malformed ones are refused.
+    /// Parses the query parameters. Unknown, duplicate and malformed ones are rejected.
     pub fn query<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         Query::<T>::try_from_uri(&self.parts.uri)
             .map(|Query(query)| query)
             .map_err(|rejection| ApiError::bad_request(format!("query: {}", deepest(&rejection))))
     }
 
-    /// The body, for [`super::json`]. Taken once.
+    /// Takes the body, for use with [`super::json`]. Later calls return an empty body.
     pub fn take_body(&mut self) -> Body {
         self.body.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner()).take().unwrap_or_else(Body::empty)
     }
 
-    /// Gives the handler another body than was sent. `asked` still tells a retry of the request.
+    /// Replaces the body that the handler sees. `original` is still used to recognize a retry of the request.
     pub fn replace_body(&mut self, body: Vec<u8>, asked: Vec<u8>) {
         self.body = Mutex::new(Some(Body::from(body)));
         self.asked = Some(asked);
     }
 
-    /// What tells a retry, if that is not the body.
+    /// Returns the bytes that identify a retry, if the body was replaced.
     pub fn asked(&self) -> Option<&[u8]> {
         self.asked.as_deref()
     }
 
-    /// A snapshot to answer from.
+    /// Returns a state snapshot that meets the freshness requirements.
     pub async fn read(&self, fresh: Freshness) -> Result<Arc<State>, ApiError> {
         if let Some(state) = &self.at {
             return Ok(state.clone());
@@ -226,12 +229,12 @@ impl Ctx {
                 let age = age.map_or_else(|| "of an unknown age".to_owned(), |age| format!("{age} old"));
                 return Err(ApiError::behind(format!("what this server knows is {age}, at most {most} was asked for")));
             }
-            let _ = self.staleness.set(age); // a request reads once; of two the first is the older
+            let _ = self.staleness.set(age); // a request normally reads once; with two reads, the first is the older
         }
         Ok(self.store().state())
     }
 
-    /// Waits until this server's state has `index`.
+    /// Waits until this server has applied `index`.
     async fn reach(&self, index: u64) -> Result<(), ApiError> {
         let mut applied = self.store().applied();
         let reached = applied.wait_for(|at| *at >= index);
@@ -245,8 +248,8 @@ impl Ctx {
         }
     }
 
-    /// Turns a request into one that waits: it leaves the requests in flight and takes a place among
-    /// the waiters, until that is dropped.
+    /// Turns the request into a long poll or stream: releases its in-flight permit and acquires a waiter permit, which
+    /// is held until it is dropped.
     pub fn begin_wait(&self) -> Result<Place, ApiError> {
         let place = self.shared.waiters.take_for(self.principal().name())?;
         let _ = self.trace.waited.set(());
@@ -254,18 +257,18 @@ impl Ctx {
         Ok(place)
     }
 
-    /// Which page of this list was asked for, and how it shall look.
+    /// Returns the requested page of a list, together with the list options.
     pub fn page_request(&self, size: Option<u32>, token: Option<&str>, scope: String) -> Result<PageRequest, ApiError> {
         PageRequest::new(size, token, scope, self.shape.clone())
     }
 
-    /// One page of a list: with an ETag of what is on it, and 304 if the client has that already.
+    /// Responds with one page of a list and an ETag of its contents, or with 304 if the client's ETag matches.
     pub fn page<T: Serialize>(&self, page: &Listed<T>) -> Result<Response, ApiError> {
         let body = to_json(page)?;
         Ok(self.tagged(page.index(), etag(shape::without_index(&body)), body))
     }
 
-    /// 200 with a JSON body, read at `index`.
+    /// Responds with 200 and a JSON body that was read at `index`.
     pub fn json<T: Serialize>(&self, index: u64, value: &T) -> Result<Response, ApiError> {
         Ok(self.json_bytes(index, to_json(value)?))
     }
@@ -277,22 +280,23 @@ impl Ctx {
         response
     }
 
-    /// One object: with an ETag, and 304 if the client has it already.
+    /// Responds with one object and its ETag, or with 304 if the client's ETag matches.
     ///
-    /// The tag is of the answer's bytes besides the object's revision: what is shown of a workload
-    /// also holds observed values (ready copies), which change without a new revision.
+    /// The ETag covers the response bytes as well as the object's revision, because a workload's view includes observed
+    /// values (ready replicas) that change without a new revision.
     pub fn object<T: Serialize>(&self, state: &State, value: &T) -> Result<Response, ApiError> {
         self.object_of(state, revision::row(self, state)?.as_ref(), value)
     }
 
-    /// The same where the handler knows which object it is.
+    /// Like [`Ctx::object`], for handlers that already know the object's row.
     pub fn object_of<T: Serialize>(&self, state: &State, row: Option<&Row>, value: &T) -> Result<Response, ApiError> {
         let body = to_json(value)?;
         let tag = revision::tag(row.and_then(|row| state.stamp(row)), &etag(&body));
         Ok(self.tagged(state.index, tag, body))
     }
 
-    /// The same object after a request has changed it, whose conditions were about the one before.
+    /// Like [`Ctx::object`], for an object that the request has changed. Never responds with 304, because the request's
+    /// preconditions referred to the previous version.
     pub fn changed_object<T: Serialize>(&self, index: u64, state: &State, value: &T) -> Result<Response, ApiError> {
         let (row, body) = (revision::row(self, state)?, to_json(value)?);
         let tag = revision::tag(row.and_then(|row| state.stamp(&row)), &etag(&body));
@@ -311,7 +315,8 @@ impl Ctx {
         with_tag(response, tag)
     }
 
-    /// Whether `If-None-Match` names what this tag is of. What is shown decides: it holds the revision too.
+    /// Returns whether `If-None-Match` matches `tag`. Only the content hash is compared, since the content includes the
+    /// revision.
     pub fn has(&self, tag: &str) -> bool {
         let shown = |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').rsplit('-').next().unwrap_or_default().to_owned();
         self.if_none_match().is_some_and(|tags| tags.split(',').any(|given| given.trim() == "*" || shown(given) == shown(tag)))
@@ -321,7 +326,7 @@ impl Ctx {
         self.parts.headers.get(IF_NONE_MATCH)?.to_str().ok()
     }
 
-    /// Index and leader, on every answer that was read from the state.
+    /// Adds the index, leader and staleness headers. Used for every response that was read from the state.
     pub fn mark(&self, response: &mut Response, index: u64) {
         let headers = response.headers_mut();
         headers.insert(OPTIMUS_INDEX, HeaderValue::from(index));
@@ -336,13 +341,13 @@ impl Ctx {
 }
 
 pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>, ApiError> {
-    // Most answers fit: the bytes are not moved while they grow.
+    // Most responses fit in this capacity, which avoids reallocation.
     let mut body = Vec::with_capacity(2048);
     serde_json::to_writer(&mut body, value).map_err(ApiError::internal)?;
     Ok(body)
 }
 
-/// A strong tag of an answer's bytes.
+/// Computes a strong ETag from a response body.
 pub(crate) fn etag(body: &[u8]) -> String {
     format!("\"{}\"", &blake3::hash(body).to_hex()[..32])
 }
@@ -352,7 +357,7 @@ fn with_tag(mut response: Response, tag: String) -> Response {
     response
 }
 
-/// The cause at the bottom, which says what is wrong without the library's own words around it.
+/// Returns the innermost error's message, which omits the library's wrapper text.
 fn deepest(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -1,7 +1,8 @@
-//! What clients may rely on, a line each, and what is asked of them. `docs/reference/promises-v*.txt` keeps both.
+//! API compatibility test. Each guarantee to clients and each requirement on them is one line in
+//! `docs/reference/promises-v*.txt`.
 //!
-//! Within a version a promise is never taken back, and nothing more is demanded of what exists: a change of the handlers
-//! that does either fails here. `UPDATE_EXPECT=1` adds new lines; it never takes one away.
+//! Within an API version, no guarantee may be removed and no requirement may be added to an existing operation or
+//! schema. A handler change that does either fails this test. `UPDATE_EXPECT=1` adds new lines but never removes one.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use serde_json::Value;
 
 use super::openapi::{NEWEST, document};
 
-/// `GET /v1/workloads`, `GET /v1/workloads ?page_size`, `Workload.phase WorkloadPhase`, `DeployRequest demands project`
+/// Flattens an OpenAPI document into lines such as `GET /v1/workloads`, `GET /v1/workloads ?page_size`, `Workload.phase
+/// WorkloadPhase` and `DeployRequest demands project`.
 fn lines(document: &Value) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     let mut asked = BTreeSet::new();
@@ -47,7 +49,7 @@ fn lines(document: &Value) -> BTreeSet<String> {
     lines
 }
 
-/// The fields of a schema, those of its parts too.
+/// Adds lines for the fields of a schema, including those of its `allOf` parts.
 fn describe(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String>) {
     for (field, inner) in schema["properties"].as_object().into_iter().flatten() {
         lines.insert(format!("{name}.{field} {}", shape(inner)));
@@ -56,16 +58,16 @@ fn describe(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String
         lines.extend(
             schema["required"].as_array().into_iter().flatten().filter_map(|field| Some(format!("{name} demands {}", field.as_str()?))),
         );
-        // A value no longer taken, or another meaning of saying nothing, breaks clients as well.
+        // Removing an accepted value or changing a default also breaks clients.
         lines.extend(schema["enum"].as_array().into_iter().flatten().map(|value| format!("{name} takes {value}")));
         let unsaid = schema["properties"].as_object().into_iter().flatten();
         lines.extend(unsaid.filter_map(|(field, inner)| Some(format!("{name}.{field} is {} unless given", inner.get("default")?))));
     }
-    // Variants are open: clients pass over those they do not know.
+    // Enums are open: clients ignore variants that they do not know.
     schema["allOf"].as_array().into_iter().flatten().for_each(|part| describe(name, part, asked, lines));
 }
 
-/// A type in a word or two.
+/// Returns a short name for a schema's type.
 fn shape(schema: &Value) -> String {
     if let Some(reference) = schema["$ref"].as_str() {
         return reference.rsplit('/').next().unwrap_or_default().to_owned();
@@ -73,14 +75,14 @@ fn shape(schema: &Value) -> String {
     let some = |parts: &Value| parts.as_array().into_iter().flatten().find(|part| part["type"] != "null").map(shape);
     let kind = match &schema["type"] {
         Value::String(kind) => kind.clone(),
-        // Whether it may be null says nothing of its type.
+        // Nullability is not part of the type.
         Value::Array(kinds) => kinds.iter().filter_map(Value::as_str).filter(|kind| *kind != "null").collect(),
         _ => return some(&schema["oneOf"]).or_else(|| some(&schema["allOf"])).unwrap_or_else(|| "any".into()),
     };
     if kind == "array" { format!("[{}]", shape(&schema["items"])) } else { kind }
 }
 
-/// The schemas a request's body is made of.
+/// Collects the names of all schemas that a request body refers to.
 fn reach(document: &Value, schema: &Value, found: &mut BTreeSet<String>) {
     match schema {
         Value::Object(map) => {
@@ -97,7 +99,7 @@ fn reach(document: &Value, schema: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
-/// What `now` takes back of `kept`, or demands anew.
+/// Returns the guarantees in `recorded` that `now` removes, and the requirements that it adds.
 fn broken(kept: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<String> {
     let (demands, promises): (Vec<_>, Vec<_>) = kept.iter().partition(|line| line.contains(" demands "));
     let gone = promises.into_iter().filter(|line| !now.contains(*line)).map(|line| format!("- {line}"));

@@ -1,20 +1,21 @@
-//! `filter=`: which items of a list, in the words of AIP-160.
+//! The `filter=` parameter of lists, in AIP-160 syntax.
 //!
 //! ```text
 //!   phase = "degraded" AND (copies_ready < 3 OR NOT spec.labels.team = "web") AND name = "web-*"
 //! ```
-//! `=  !=  <  <=  >  >=` compare, `:` asks whether a list or text holds something (`:*`: whether it is set at all). `AND`, `OR`
-//! and `NOT` are written out; as in AIP-160, `OR` binds closer than `AND`.
+//! The comparison operators are `=  !=  <  <=  >  >=`. `:` tests whether a list or string contains a value, and `:*`
+//! whether a field is set. `AND`, `OR` and `NOT` must be spelled out. As in AIP-160, `OR` binds tighter than `AND`.
 
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// Longest filter, most comparisons in it, deepest brackets.
+/// Limits on a filter's length, number of comparisons and nesting depth.
 pub const FILTER_MAX: usize = 2048;
 const TERMS_MAX: usize = 50;
 const DEPTH_MAX: usize = 10;
 
+/// A parsed filter expression.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Filter {
     All(Vec<Filter>),
@@ -45,7 +46,7 @@ enum Token {
 
 impl Filter {
     /// # Errors
-    /// What is wrong, for people.
+    /// Returns a human-readable message if `text` is not a valid filter.
     pub fn parse(text: &str) -> Result<Filter, String> {
         if text.len() > FILTER_MAX {
             return Err(format!("it is longer than {FILTER_MAX} bytes"));
@@ -59,7 +60,7 @@ impl Filter {
         }
     }
 
-    /// Every field it names.
+    /// Returns every field path that the filter refers to.
     pub fn fields(&self) -> Vec<&[String]> {
         match self {
             Filter::All(parts) | Filter::Any(parts) => parts.iter().flat_map(Filter::fields).collect(),
@@ -73,14 +74,14 @@ impl Filter {
             Filter::All(parts) => parts.iter().all(|part| part.matches(item)),
             Filter::Any(parts) => parts.iter().any(|part| part.matches(item)),
             Filter::Not(part) => !part.matches(item),
-            // Not so for any of them, where there are several; true where there is none.
+            // `!=` holds if none of the values is equal, including when there is no value.
             Filter::Is { field, op: Op::NotEqual, value } => !any(item, field, &mut |found| compare(found, Op::Equal, value)),
             Filter::Is { field, op, value } => any(item, field, &mut |found| compare(found, *op, value)),
         }
     }
 }
 
-/// Whether `test` holds for what a path leads to; of lists, for one of their items.
+/// Returns whether `test` holds for the value at `path`. For a list, one matching item is enough.
 fn any(item: &Value, path: &[String], test: &mut dyn FnMut(&Value) -> bool) -> bool {
     match (item, path) {
         (Value::Array(items), _) if !items.is_empty() => items.iter().any(|item| any(item, path, test)),
@@ -120,11 +121,12 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
         Op::LessOrEqual => order.is_le(),
         Op::More => order.is_gt(),
         Op::MoreOrEqual => order.is_ge(),
-        Op::Has => false, // answered above
+        Op::Has => false, // handled above
     }
 }
 
-/// Whether a text is as a pattern with `*` says. Each part is looked for once, from where the one before ended.
+/// Matches `text` against a pattern with `*` wildcards. Each part is searched for once, starting where the previous
+/// part ended.
 fn like(text: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else { return false };
@@ -199,7 +201,7 @@ impl Parser<'_> {
     }
 }
 
-/// The names in `spec.labels.team`.
+/// Splits a field path such as `spec.labels.team` into its names.
 pub(crate) fn path(text: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = text.split('.').map(str::to_owned).collect();
     if names.iter().any(String::is_empty) {

@@ -1,5 +1,5 @@
-//! What every request passes, whatever its route: a request id, a bound on requests at once, the
-//! host check, a net under panics, the log line, the figures and the security headers.
+//! Middleware applied to every request: request id, in-flight limit, host check, panic recovery, logging, metrics and
+//! security headers.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::panic::AssertUnwindSafe;
@@ -23,49 +23,49 @@ use crate::auth::Principal;
 
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// Longest request id taken from a client.
+/// Maximum length of a client-supplied request id.
 pub const REQUEST_ID_MAX: usize = 64;
-/// Paths come from anybody and may be long.
+/// Maximum number of path characters in logs and errors. Paths are untrusted and may be long.
 const PATH_SHOWN: usize = 200;
 
-/// The beginning of a path, or of a part of it.
+/// Truncates a path or path segment for display.
 pub(crate) fn shown(path: &str) -> &str {
     let end = path.char_indices().nth(PATH_SHOWN).map_or(path.len(), |(at, _)| at);
     &path[..end]
 }
 
-/// Who is at the other end of a connection.
+/// The remote end of a connection.
 #[derive(Debug, Clone)]
 pub(crate) enum Peer {
     Network(IpAddr),
-    /// By the socket in the data directory: root of this host, under its name.
+    /// The host's root user, connected through the Unix socket in the data directory.
     Root(Principal),
 }
 
-/// One request's way through the server: made at the gate, filled in by the routes, read by the log.
+/// Per-request data: created by the middleware, filled in during routing and read for the request log.
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub request_id: String,
-    /// Cut to [`PATH_SHOWN`] characters.
+    /// Truncated to [`PATH_DISPLAY_MAX`] characters.
     pub path: String,
-    /// Who sent it, as far as we believe it.
+    /// Client IP, taking trusted proxies into account.
     pub client: IpAddr,
-    /// Root of this host, who needs no credential. Nothing that others can use up stands before them.
+    /// Set for the host's root user, who needs no credential and bypasses every limit that other clients can exhaust.
     pub root: Option<Principal>,
-    /// The trace it is part of (W3C), if the client said so.
+    /// W3C trace id, if the client sent one.
     pub trace_id: Option<String>,
     pub route: OnceLock<&'static str>,
     pub principal: OnceLock<Arc<str>>,
-    /// Where the client stands with what it may ask.
+    /// The client's remaining rate limit, for the response headers.
     pub standing: Mutex<Option<Standing>>,
-    /// The handler waited on request.
+    /// Set if the client asked the handler to wait (long poll or stream).
     pub waited: OnceLock<()>,
-    /// The place among the requests in flight. A handler that waits long gives it back.
+    /// The in-flight permit. A handler that waits for long releases it.
     pub in_flight: Mutex<Option<Place>>,
 }
 
 impl Trace {
-    /// That of a part of a request.
+    /// Creates the trace for sub-request `n` of a batch.
     pub fn within(whole: &Trace, n: usize, path: &str) -> Self {
         Trace {
             request_id: format!("{}.{n}", whole.request_id),
@@ -81,13 +81,13 @@ impl Trace {
         }
     }
 
-    /// Says who it is: one user does not take every place.
+    /// Assigns the in-flight permit to `user`, so that one user cannot hold all permits.
     pub fn belongs(&self, shared: &Shared, user: &Arc<str>) -> Result<(), ApiError> {
-        // A part of a batch has none of its own.
+        // A sub-request of a batch has no permit of its own.
         held(&self.in_flight).as_mut().map_or(Ok(()), |place| shared.in_flight.belongs(place, user))
     }
 
-    /// Gives the place among the requests in flight back.
+    /// Releases the in-flight permit.
     pub fn leave(&self) {
         drop(held(&self.in_flight).take());
     }
@@ -96,7 +96,7 @@ impl Trace {
         if self.root.is_some() { Ok(()) } else { self.count(shared, Who::address(self.client)) }
     }
 
-    /// Counts the request against somebody's quota.
+    /// Counts the request against the rate limit of `key`.
     pub fn count(&self, shared: &Shared, who: Who) -> Result<(), ApiError> {
         let counted = shared.rates.take(who, shared.deps.store.env.clock.monotonic());
         let (standing, error) = match counted {
@@ -115,7 +115,7 @@ fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Answers one request. Never fails, never panics.
+/// Handles one request. Errors and panics are turned into responses.
 pub(crate) async fn answer(shared: Arc<Shared>, router: Router, peer: Peer, mut request: Request<Body>) -> Response {
     let started = Instant::now();
     let method = request.method().clone();
@@ -140,7 +140,7 @@ pub(crate) async fn answer(shared: Arc<Shared>, router: Router, peer: Peer, mut 
         Err(error) => error.into_response(&trace),
         Ok(()) => {
             request.extensions_mut().insert(trace.clone());
-            request.extensions_mut().insert(router.clone()); // for a batch
+            request.extensions_mut().insert(router.clone()); // used to dispatch the sub-requests of a batch
             match AssertUnwindSafe(router.oneshot(request)).catch_unwind().await {
                 Ok(Ok(response)) => response,
                 Ok(Err(never)) => match never {},
@@ -151,10 +151,10 @@ pub(crate) async fn answer(shared: Arc<Shared>, router: Router, peer: Peer, mut 
             }
         }
     };
-    // The place is given back with the answer's head: a stream has a bound of its own.
+    // Release the permit once the response head is ready. Streams have their own limit.
     trace.leave();
     if method == Method::HEAD {
-        // The router has done so for answers of routes, and given their length; errors made here are left.
+        // The router already strips the body and sets the length for route responses. This covers errors created here.
         *response.body_mut() = Body::empty();
     }
     dress(response.headers_mut(), &trace.request_id);
@@ -195,6 +195,7 @@ pub(crate) async fn answer(shared: Arc<Shared>, router: Router, peer: Peer, mut 
     response
 }
 
+/// Applies the in-flight limit, the host check and the per-address rate limit. Root is exempt.
 fn admit(shared: &Shared, trace: &Trace, request: &Request<Body>) -> Result<(), ApiError> {
     if trace.root.is_some() {
         return Ok(());
@@ -204,7 +205,7 @@ fn admit(shared: &Shared, trace: &Trace, request: &Request<Body>) -> Result<(), 
     trace.count_address(shared)
 }
 
-/// The trace in `traceparent: 00-TRACE-SPAN-FLAGS`.
+/// Extracts the trace id from `traceparent: 00-TRACE-SPAN-FLAGS`.
 fn trace_id(headers: &HeaderMap) -> Option<String> {
     let mut parts = headers.get(TRACEPARENT)?.to_str().ok()?.split('-');
     let (version, id, span) = (parts.next()?, parts.next()?, parts.next()?);
@@ -214,7 +215,7 @@ fn trace_id(headers: &HeaderMap) -> Option<String> {
     (version.len() == 2 && version != "ff" && hex(id, 32) && hex(span, 16)).then(|| id.to_owned())
 }
 
-/// The client's id if it is fit for logs and headers, else one of ours.
+/// Returns the client's request id if it is safe for logs and headers, and generates one otherwise.
 fn request_id(shared: &Shared, headers: &HeaderMap) -> String {
     headers
         .get(REQUEST_ID)
@@ -241,7 +242,7 @@ fn dress(headers: &mut HeaderMap, request_id: &str) {
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "no-referrer"),
     ] {
-        // The console's pages have a policy of their own.
+        // Keep existing values: console pages set their own policy.
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
 }

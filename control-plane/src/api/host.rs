@@ -1,8 +1,7 @@
-//! Which names this server answers to.
+//! Validates the Host and Origin headers.
 //!
-//! A page of a stranger may point its own DNS name at our address and have a victim's browser talk
-//! to us (DNS rebinding); the Host header gives it away. Requests of browsers carry an Origin, which
-//! must be ours too.
+//! A malicious site can point its own DNS name at this server and make a victim's browser send requests here (DNS
+//! rebinding). The Host header reveals such requests. Browser requests also carry an Origin, which must be allowed too.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,18 +11,18 @@ use http::{HeaderMap, Uri};
 
 use super::problem::ApiError;
 
-/// The hosts a server answers to.
+/// The host names and addresses that a server accepts.
 #[derive(Debug, Clone)]
 pub struct AllowedHosts {
-    /// Listening on every address: any IP literal may be ours, and none can be a rebound name.
+    /// The server listens on all addresses. Any IP literal may then be its own, and a literal cannot be a rebound name.
     any_address: bool,
     addresses: Vec<IpAddr>,
-    /// Lower case, without a final dot; with or without a port.
+    /// Lowercase, without a trailing dot, with or without a port.
     names: Vec<String>,
 }
 
 impl AllowedHosts {
-    /// `localhost`, the loopback and listen addresses, and the names (or `name:port`) given.
+    /// Allows `localhost`, the loopback and listen addresses, and the given names (or `name:port`).
     pub fn new(listening: &[SocketAddr], names: &[String]) -> Self {
         let mut allowed: Vec<String> = names.iter().map(|name| tidy(name)).collect();
         allowed.push("localhost".into());
@@ -31,7 +30,7 @@ impl AllowedHosts {
         AllowedHosts { any_address: addresses.iter().any(IpAddr::is_unspecified), addresses, names: allowed }
     }
 
-    /// Refuses a request whose Host or Origin is not ours.
+    /// Rejects a request whose Host or Origin is not allowed.
     pub fn check(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), ApiError> {
         let authority = authority(uri, headers)?;
         if !self.knows(&authority) {
@@ -57,7 +56,7 @@ impl AllowedHosts {
         self.names.iter().any(|name| *name == host || *name == tidy(authority.as_str()))
     }
 
-    /// An origin is ours if it is the very host the request names, or one given with its port.
+    /// An origin is allowed if it equals the request's host, or was configured together with its port.
     fn is_ours(&self, origin: &str, authority: &Authority) -> bool {
         let Some(origin) = origin.strip_prefix("https://") else { return false };
         let origin = tidy(origin);
@@ -69,7 +68,8 @@ fn tidy(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// The host asked for: `:authority` in HTTP/2, else the Host header, which must be there once and agree.
+/// Returns the requested host: `:authority` in HTTP/2, otherwise the Host header. The header must not be repeated or
+/// contradict the authority.
 fn authority(uri: &Uri, headers: &HeaderMap) -> Result<Authority, ApiError> {
     let mut hosts = headers.get_all(HOST).iter();
     let from_header = match (hosts.next(), hosts.next()) {

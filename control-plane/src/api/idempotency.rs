@@ -1,4 +1,4 @@
-//! Commands of users: one effect per Idempotency-Key, dry runs, and what came of it.
+//! Commits user commands: at most one effect per Idempotency-Key, dry runs, and the resulting responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,65 +22,65 @@ use super::revision;
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
-/// Longest key.
+/// Maximum length of an idempotency key.
 pub const IDEMPOTENCY_KEY_MAX: usize = 255;
-/// This server may lag behind the leader that committed the command: how long it may take to catch up.
+/// Maximum time to wait for this server to catch up with the leader that committed the command.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
-/// Parameters of every operation that changes something.
+/// Query parameters common to all operations that make changes.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ChangeQuery {
-    /// Check and show what would happen, change nothing.
+    /// Validate the request and show the result without changing anything.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What makes a retry of this request the same request.
+/// Identifies a request, so that retries of it can be recognized.
 pub(crate) struct Identity {
     id: RequestId,
     digest: Vec<u8>,
-    /// The client gave a key; without one, only our own retries share the id.
+    /// Whether the client sent an idempotency key. Without one, only the server's internal retries share the id.
     keyed: bool,
 }
 
-/// What came of a command.
+/// The outcome of a command.
 pub(crate) struct Committed {
     pub applied: Applied,
-    /// The state it left (for a dry run: would leave).
+    /// The resulting state. For a dry run, the state that would result.
     pub state: Arc<State>,
     pub replayed: bool,
-    /// A dry run: nothing has changed.
+    /// Whether this was a dry run, which changed nothing.
     rehearsed: bool,
 }
 
 impl Committed {
-    /// Where the change is in the log.
+    /// Returns the Raft log index of the change.
     pub fn index(&self) -> u64 {
         index_of(&self.applied).unwrap_or(self.state.index)
     }
 
-    /// Whether anything is another than before, or would be.
+    /// Returns whether the command changed anything, or would have in a dry run.
     pub fn has_changed(&self) -> bool {
         matches!(self.applied, Applied::Done { .. } | Applied::Deployed { .. })
     }
 
-    /// Says what came of it.
+    /// Responds with `value` as the result of the command.
     pub fn answer<T: Serialize>(&self, ctx: &Ctx, value: &T) -> Result<Response, ApiError> {
         Ok(self.marked(ctx.json(self.index(), value)?))
     }
 
-    /// Shows the object of the path as a GET would now, with the ETag that the next change of it can name.
+    /// Responds with the object as a GET would, including the ETag to use for the next change.
     pub fn shown<T: Serialize>(&self, ctx: &Ctx, object: &T) -> Result<Response, ApiError> {
-        // Who asks again has not seen what others have made of it since: its ETag would let him overwrite that.
+        // A retrying client has not seen later changes by others. The current ETag would let it overwrite them.
         if self.rehearsed || self.replayed {
             return self.answer(ctx, object);
         }
         Ok(self.marked(ctx.changed_object(self.index(), &self.state, object)?))
     }
 
-    /// Says in the answer where to look how the work is going that it began.
+    /// Adds a `Location` header that points to the operation started by the command.
     pub fn began(&self, ctx: &Ctx, mut response: Response, work: Option<Work<'_>>) -> Response {
         if let Some(work) = work.filter(|_| !self.rehearsed) {
             let place = format!("/v{}/operations/{}", ctx.version, work.id());
@@ -89,12 +89,12 @@ impl Committed {
         response
     }
 
-    /// Answers a removal.
+    /// Builds the response to a removal.
     pub fn removed(&self, ctx: &Ctx) -> Result<Response, ApiError> {
         self.answer(ctx, &RemoveAnswer { index: self.index(), changed: self.has_changed() && !self.rehearsed })
     }
 
-    /// Says in the answer that it is an earlier one.
+    /// Adds the `Idempotency-Replayed` header if the result is that of an earlier request.
     fn marked(&self, mut response: Response) -> Response {
         if self.replayed {
             response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
@@ -108,13 +108,13 @@ impl Identity {
         self.id
     }
 
-    /// Whether an answer to it is kept.
+    /// Returns whether a result is stored for this request's idempotency key.
     pub fn is_known(&self, state: &State) -> bool {
         self.keyed && state.requests.contains_key(&self.id)
     }
 
     pub fn of(ctx: &Ctx, body: &[u8]) -> Result<Self, ApiError> {
-        // Not the host: a retry may go to another server, by another name.
+        // The host is left out, because a retry may go to another server under another name.
         let target = ctx.parts.uri.path_and_query().map_or("", |target| target.as_str());
         let body = ctx.asked().unwrap_or(body);
         let mut digest = Sha256::new();
@@ -133,14 +133,15 @@ impl Identity {
     }
 }
 
-/// The key's text; quotes around it (a structured-field string) are not part of it.
+/// Validates an idempotency key and returns its text. Surrounding quotes (a structured-field string) are removed.
 pub(crate) fn checked(key: &HeaderValue) -> Result<&str, ApiError> {
     let text = key.to_str().ok().map(|text| text.strip_prefix('"').and_then(|t| t.strip_suffix('"')).unwrap_or(text));
     text.filter(|text| (1..=IDEMPOTENCY_KEY_MAX).contains(&text.len()))
         .ok_or_else(|| ApiError::bad_request(format!("Idempotency-Key must be 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters")))
 }
 
-/// Commits a command, or gives the answer an earlier request with the same key got. Without a command all is so already.
+/// Commits a command, or returns the result of an earlier request with the same key. If `command` returns `None`, there
+/// is nothing to change.
 pub(crate) async fn commit<C: Into<Option<Command>>>(
     ctx: &Ctx,
     identity: Identity,
@@ -172,13 +173,13 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
     }
     drop(before);
     let applied = ctx.store().propose_for(identity.id, identity.digest, command).await?;
-    // Somebody with the same key was quicker than we.
+    // Another request with the same key was committed first.
     let replayed = identity.keyed && index_of(&applied).is_some_and(|index| index <= seen);
     let state = caught_up(ctx, index_of(&applied).unwrap_or(seen)).await;
     accept(Committed { applied, state, replayed, rehearsed: false })
 }
 
-/// The very `apply` that a commit runs, on a copy.
+/// Runs the same `apply` as a commit does, on a clone of the state.
 fn rehearse(state: &mut State, at: Timestamp, command: Command) -> Applied {
     let index = state.index + 1;
     state.apply(index, Proposal { at, request: None, command })
@@ -198,7 +199,8 @@ fn index_of(applied: &Applied) -> Option<u64> {
     }
 }
 
-/// The state that `index` left, as far as this server still knows it; else its newest.
+/// Waits for `index` to be applied. Returns the state at that index if this server still has it, and otherwise the
+/// latest state.
 async fn caught_up(ctx: &Ctx, index: u64) -> Arc<State> {
     let mut applied = ctx.store().applied();
     let caught_up = async {
@@ -211,7 +213,7 @@ async fn caught_up(ctx: &Ctx, index: u64) -> Arc<State> {
     if tokio::time::timeout(CATCH_UP_MAX, caught_up).await.is_err() {
         tracing::warn!(index, "answering a write before this server has applied it");
     }
-    // Not what others have changed since: an ETag of that would let theirs be overwritten unseen.
+    // Leave out later changes by others: an ETag that covers them would let the client overwrite them unseen.
     let left = ctx.store().steps(index.saturating_sub(1)).into_iter().next();
     left.filter(|state| state.index == index).unwrap_or_else(|| ctx.store().state())
 }

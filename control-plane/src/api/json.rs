@@ -1,4 +1,4 @@
-//! Reading JSON bodies: bounded in bytes and depth, and with no unknown key passed over.
+//! Parses JSON request bodies with limits on size and depth. Unknown keys are rejected.
 
 use axum::body::Body;
 use http::HeaderMap;
@@ -12,18 +12,18 @@ use serde_json::{Map, Value};
 
 use super::problem::ApiError;
 
-/// Largest body of a request.
+/// Maximum size of a request body.
 pub const BODY_MAX: usize = 1024 * 1024;
-/// Deepest nesting of a body.
+/// Maximum nesting depth of a request body.
 pub const DEPTH_MAX: usize = 64;
 const UNKNOWN: &str = "not a known field";
-/// serde reads an object's fields from a list as well, in their order, and all defaults from an empty one.
+/// serde also deserializes a struct from an array: fields in order, and all defaults from an empty array.
 const LIST: &str = "a list where an object is wanted";
-/// How much of a body is read again, in all, to tell fields that hold their default from unknown ones.
-/// What is beyond that is taken for unknown.
+/// Total number of bytes that may be re-parsed to distinguish fields set to their default from unknown fields. Fields
+/// beyond this budget are treated as unknown.
 const PROBED_BYTES_MAX: usize = 16 * BODY_MAX;
 
-/// The bytes of a body of type JSON. `optional`: none at all is fine too, whatever its type.
+/// Reads a body with a JSON content type. With `optional`, an empty body is accepted too, whatever its content type.
 pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) -> Result<Vec<u8>, ApiError> {
     let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = kind.is_some_and(|kind| {
@@ -44,7 +44,7 @@ pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) 
     Ok(bytes)
 }
 
-/// Reads a value from a body.
+/// Deserializes a body, rejecting unknown fields.
 pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, ApiError> {
     if depth_exceeds(bytes, DEPTH_MAX) {
         return Err(ApiError::bad_request(format!("the body is nested deeper than {DEPTH_MAX} levels")));
@@ -61,8 +61,8 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
         if field.message == LIST || paid.is_none() {
             return true;
         }
-        // A field that nobody reads does not mind what it holds, so it is given a number that no field here can hold. One that is
-        // read and not written again holds its default, spelt out.
+        // Probe with a number that no real field can hold. If the result is unchanged, the field is ignored and
+        // therefore unknown. A field that is read but not serialized again was explicitly set to its default.
         let with = |other: Value| read_with::<T>(&given, &field.pointer, other);
         if with(Value::from(-1.5e300)).as_ref() == Some(&known) {
             return true;
@@ -84,14 +84,14 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
     Err(ApiError::invalid(code::INVALID_SPEC, detail, unknown))
 }
 
-/// What becomes of the body when the field at `pointer` holds `other`, if it is read at all.
+/// Round-trips the body with the field at `pointer` replaced by `other`. Returns `None` if deserialization fails.
 fn read_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str, other: Value) -> Option<Value> {
     let mut probe = given.clone();
     *probe.pointer_mut(pointer)? = other;
     serde_json::to_value(serde_json::from_value::<T>(probe).ok()?).ok()
 }
 
-/// Whether brackets nest deeper than `limit`. Reads bytes once, holds nothing.
+/// Returns whether brackets nest deeper than `limit`, in one pass and without allocating.
 fn depth_exceeds(bytes: &[u8], limit: usize) -> bool {
     let (mut depth, mut in_string, mut escaped) = (0usize, false, false);
     for &byte in bytes {
@@ -119,10 +119,11 @@ fn depth_exceeds(bytes: &[u8], limit: usize) -> bool {
     false
 }
 
-/// Keys of `given` that did not survive reading and writing again: nobody looked at them.
+/// Collects the keys of `given` that were lost in a deserialize and serialize round trip, which means they were
+/// ignored.
 ///
-/// Works for any type without asking each for `deny_unknown_fields`, which cannot be had together
-/// with `flatten`. A key with the value null may go: it says "unset".
+/// This works for any type without `deny_unknown_fields`, which cannot be combined with `flatten`. A key with a null
+/// value is allowed: it means "unset".
 fn unknown_keys(given: &Value, known: &Value, at: &mut String, unknown: &mut Vec<FieldError>) {
     match (given, known) {
         (Value::Object(given), Value::Object(known)) => {

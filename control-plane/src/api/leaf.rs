@@ -1,5 +1,5 @@
-//! The one value of an object that a list is put in order by, at no more than its cost: a page of a list of thousands looks at it
-//! in each of them.
+//! Extracts the field that a list is sorted by, without serializing the whole object. Serving one page reads this field
+//! from each of possibly thousands of items.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -11,7 +11,7 @@ use serde::ser::{
 use serde::{Deserialize, Serialize};
 use serde_json::Error;
 
-/// A value that can be put in order: nothing, then truths, numbers and texts.
+/// A sortable value. Missing values sort first, followed by booleans, numbers and strings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Leaf {
@@ -46,12 +46,12 @@ impl PartialOrd for Leaf {
     }
 }
 
-/// What the names of `path` lead to in an object. Lists and objects have no order: they are nothing.
+/// Returns the value at `path` in `item`. Lists and objects have no order and yield `Nothing`.
 pub(crate) fn leaf<T: Serialize>(item: &T, path: &[String]) -> Result<Leaf, Error> {
     item.serialize(Way(path))
 }
 
-/// The names that are still ahead.
+/// A serializer that follows the remaining segments of a field path.
 struct Way<'a>(&'a [String]);
 
 impl<'a> Way<'a> {
@@ -59,7 +59,7 @@ impl<'a> Way<'a> {
         Ok(if self.0.is_empty() { leaf() } else { Leaf::Nothing })
     }
 
-    /// The way on from here, if `name` is next.
+    /// Returns the serializer for the rest of the path, if `name` is the next segment.
     fn past(&self, name: &str) -> Option<Way<'a>> {
         self.0.split_first().filter(|(next, _)| *next == name).map(|(_, rest)| Way(rest))
     }
@@ -96,7 +96,7 @@ impl<'a> Serializer for Way<'a> {
     }
 
     fn serialize_f64(self, value: f64) -> Result<Leaf, Error> {
-        // JSON has no word for the others.
+        // JSON cannot represent NaN or infinity.
         self.end(|| if value.is_finite() { Leaf::Number(value) } else { Leaf::Nothing })
     }
 
@@ -179,11 +179,11 @@ impl<'a> Serializer for Way<'a> {
     }
 }
 
-/// An object, one of whose fields leads on.
+/// Searches the fields of a struct or map for the next path segment.
 struct Fields<'a> {
-    /// None: what is looked for is not in here.
+    /// `None` if the path does not lead into this object.
     way: Option<Way<'a>>,
-    /// The way on by the value of a map that comes next.
+    /// The remaining path for the next map value, if its key matched.
     next: Option<Way<'a>>,
     found: Leaf,
 }
@@ -240,7 +240,7 @@ macro_rules! structs {
 
 structs!(SerializeStruct, SerializeStructVariant);
 
-/// A list, which has no order among others.
+/// Skips a sequence, since sequences have no order.
 struct Passed;
 
 macro_rules! passed {
@@ -322,7 +322,7 @@ mod tests {
                 };
                 assert_eq!(leaf(&item, &path).unwrap(), there, "{path:?} of {whole}");
                 assert_eq!(leaf(&whole, &path).unwrap(), there, "{path:?} of {whole} as a value");
-                // As a page token holds it.
+                // The key must survive a round trip through a page token.
                 assert_eq!(serde_json::from_str::<Leaf>(&serde_json::to_string(&there).unwrap()).unwrap(), there);
             }
         }

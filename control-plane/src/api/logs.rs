@@ -1,4 +1,4 @@
-//! What the copies of a workload print, as one stream.
+//! Streams the merged logs of a workload's replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,41 +23,42 @@ use super::v1::{allocations, reads, workloads};
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
-/// Most copies of one answer. Of more, those that have ended give way.
+/// Maximum number of replicas in one response. If there are more, ended replicas are left out.
 pub const COPIES_MAX: usize = 256;
-/// Copies that a reader who follows has met. When full, those that the state has forgotten go.
+/// Maximum number of replicas tracked while following. At the limit, replicas that have left the state are evicted.
 const MET_MAX: usize = 4 * COPIES_MAX;
-/// Most lines asked for of one copy.
+/// Maximum number of lines requested per replica.
 pub const TAIL_MAX: u32 = 1_000_000;
-/// A node must begin its answer by then.
+/// Time limit for a node to start its response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a silent copy holds back the lines of the others, to put them in order.
+/// Maximum time that a silent replica delays the other replicas' lines to keep them in order.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PATIENCE_FOLLOWING: Duration = Duration::from_millis(200);
-/// Pause before a broken stream of a living copy is asked for again.
+/// Delay before reopening the broken stream of a running replica.
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
-/// How often the copies are looked at while following, besides at each change.
+/// Interval between checks of the replicas while following, in addition to a check at every state change.
 const LOOK: Duration = Duration::from_secs(5);
-/// Name of the stream of our own remarks: a copy whose node does not answer is said to be missing.
+/// Stream name of the server's own notices, such as that a replica's node is not responding.
 const REMARK: &str = "optimus";
 
 reads! {
     LogsQuery {
-        /// Go on with further lines as they come, also of copies started later.
+        /// Keep streaming new lines, including those of replicas that start later.
         #[serde(default)]
         pub follow: bool,
-        /// Only the last so many lines of each copy.
+        /// Return only this many lines from the end of each replica's log.
         pub tail: Option<u32>,
-        /// Only lines from this time on: RFC 3339, or how long ago (`10m`).
+        /// Return only lines since this time: an RFC 3339 timestamp or a relative duration (`10m`).
         pub since: Option<String>,
-        /// Only lines in which this regular expression is found; `tail` counts those. Searched on the nodes.
+        /// Return only lines that match this regular expression; `tail` counts matching lines. The search runs on the
+        /// nodes.
         pub grep: Option<String>,
-        /// Only this copy: name (`web-0`), slot number or id.
+        /// Return only this replica's logs: a name (`web-0`), slot number or id.
         pub copy: Option<String>,
     }
 }
 
-/// What is asked of each copy.
+/// The validated log query, applied to each replica.
 #[derive(Clone)]
 struct Asked {
     key: WorkloadKey,
@@ -68,10 +69,10 @@ struct Asked {
     grep: Option<String>,
 }
 
-/// What the copies print, also those that have ended, merged in time order (NDJSON).
+/// Stream a workload's logs as NDJSON, merged in time order. Replicas that have ended are included.
 ///
-/// With `follow` a blank line is sent every 10 s of silence. A record whose `stream` is `optimus` is
-/// ours: it says which copy's output is missing and why.
+/// With `follow`, a blank line is sent after every 10 s of silence. A record whose `stream` is `optimus` comes from the
+/// server and explains which replica's logs are missing and why.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/logs", tag = "workloads",
     operation_id = "workload_logs", params(LogsQuery),
     responses((status = 200, body = LogRecord, content_type = "application/x-ndjson")))]
@@ -102,7 +103,7 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let place = ctx.begin_wait()?;
     let agents = ctx.shared.deps.agents.clone();
     let opened = open_all(&*agents, &asked, &copies).await;
-    // Nothing to show at all: an error says it better than an empty stream.
+    // If no replica's logs can be read, an error is clearer than an empty stream.
     if !asked.follow
         && opened.iter().all(|(_, result)| result.is_err())
         && let Some((alloc, Err(error))) = opened.first()
@@ -115,7 +116,7 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(ndjson::respond(&ctx, state.index, place, move |lines| run(lines, store, agents, asked, opened, left_out)))
 }
 
-/// Follows what the copies of a workload print, for a stream that has other channels too. Ends with `lines`.
+/// Follows a workload's logs as one channel of a multiplexed stream. Returns when `lines` is closed.
 pub(super) async fn follow(lines: Lines, store: Store, agents: Arc<dyn AgentCalls>, key: WorkloadKey, tail: Option<u32>) {
     let asked = Asked { key, copy: None, since: None, tail, follow: true, grep: None };
     let (mut copies, left_out) = asked.to_read(&store.state());
@@ -128,7 +129,7 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
     if let Ok(span) = text.parse::<Span>() {
         return Ok(now - span);
     }
-    // A plus in a query means a space; nobody writes a space into a time zone.
+    // A `+` in a query string decodes to a space. Restore it for the time zone offset.
     let at: Result<jiff::Timestamp, _> = text.replace(' ', "+").parse();
     let millis = at.ok().map(|at| at.as_millisecond().max(0) as u64);
     millis
@@ -146,7 +147,7 @@ impl Asked {
         copies
     }
 
-    /// The copies to begin with, and those that give way to them for good.
+    /// Returns the replicas to read initially, and the ids of those permanently left out because of the limit.
     fn to_read(&self, state: &State) -> (Vec<Arc<Alloc>>, BTreeSet<AllocId>) {
         let mut copies = self.copies(state);
         let left_out = too_many(copies.iter().map(|alloc| (alloc.id, alloc.has_ended())));
@@ -159,15 +160,15 @@ impl Asked {
     }
 }
 
-/// Of copies, each with whether it has ended: the oldest that have, if there are more than can be read at once.
+/// Takes `(id, has_ended)` pairs and returns the oldest ended replicas in excess of [`REPLICAS_MAX`].
 fn too_many(copies: impl ExactSizeIterator<Item = (AllocId, bool)>) -> BTreeSet<AllocId> {
     let over = copies.len().saturating_sub(COPIES_MAX);
     let mut ended: Vec<AllocId> = copies.filter(|(_, ended)| *ended).map(|(id, _)| id).collect();
-    ended.sort_unstable(); // ids grow with time
+    ended.sort_unstable(); // ids increase over time
     ended.into_iter().take(over).collect()
 }
 
-/// Lets go of copies that are forgotten: nothing more comes of them, and others are still to be met.
+/// At the limit, evicts replicas that have left the state. They produce no more logs, and new replicas need the space.
 fn make_room(met: &mut BTreeMap<AllocId, String>, is_there: impl Fn(&AllocId) -> bool) {
     if met.len() >= MET_MAX {
         met.retain(|id, _| is_there(id));
@@ -188,12 +189,12 @@ async fn open_all(agents: &dyn AgentCalls, asked: &Asked, copies: &[Arc<Alloc>])
     opened
 }
 
-/// A copy that should be followed but is not open at the moment.
+/// A replica that should be followed but currently has no open stream.
 struct Closed {
     alloc: Arc<Alloc>,
     position: Option<(Timestamp, u32)>,
     again_at: Instant,
-    /// Its absence has been remarked on.
+    /// Whether a notice about the missing logs has been sent.
     told: bool,
 }
 
@@ -206,14 +207,14 @@ async fn run(
     left_out: BTreeSet<AllocId>,
 ) {
     let mut merge = Merge::new(if asked.follow { PATIENCE_FOLLOWING } else { PATIENCE });
-    // Of the copies that were met.
+    // Names of the replicas seen so far.
     let mut names: BTreeMap<AllocId, String> = BTreeMap::new();
     let mut closed: Vec<Closed> = Vec::new();
     for (alloc, result) in opened {
         names.insert(alloc.id, alloc.name());
         match result {
             Ok(receiver) => merge.add(alloc.id, receiver, None),
-            // It ended long ago, and its node keeps nothing of it any more.
+            // The replica ended long ago, and its node has deleted the logs.
             Err(AgentCallError::Refused(_)) if alloc.has_ended() => {}
             Err(error) => {
                 if !lines.send([&remark(&store, &alloc, &error)]).await {
@@ -224,7 +225,7 @@ async fn run(
         }
     }
     let mut applied = store.applied();
-    applied.mark_changed(); // copies may have come while the others were asked
+    applied.mark_changed(); // replicas may have started while the streams were being opened
     let mut last_sent = Instant::now();
     let mut look_at = Instant::now() + LOOK;
     while asked.follow || !merge.is_empty() {
@@ -269,7 +270,7 @@ async fn run(
         if !asked.follow {
             continue;
         }
-        // Look at whole state: copies that came, copies to ask again, and whether anything can still come.
+        // Check the whole state for new replicas, streams to reopen, and whether more logs can still arrive.
         let state = store.state();
         if !state.workloads.contains_key(&asked.key) && merge.is_empty() {
             return;
@@ -292,7 +293,7 @@ async fn run(
                 continue;
             }
             let mut request = asked.request(copy.alloc.id);
-            // After a break, from where it broke; of a new copy, everything.
+            // Resume a broken stream where it stopped. Read a new replica from the start.
             request.tail = None;
             request.since = copy.position.map(|(at, _)| at).or(asked.since);
             let (alloc, result) = open(&*agents, copy.alloc, request).await;
@@ -338,7 +339,7 @@ mod tests {
 
     #[test]
     fn what_runs_is_read_however_much_has_ended() {
-        // Two records of ended copies are kept of each slot: with 100 copies there are 300 after two deployments.
+        // Each slot keeps two records of ended replicas, so 100 replicas have 300 records after two deployments.
         let oldest: BTreeSet<AllocId> = (0..300 - COPIES_MAX).map(id).collect();
         assert_eq!(too_many((0..300).map(|n| (id(n), n < 200))), oldest);
         assert!(too_many((0..COPIES_MAX).map(|n| (id(n), true))).is_empty(), "there is room for all");

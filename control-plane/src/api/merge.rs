@@ -1,7 +1,7 @@
-//! Several streams of log lines, each in order, made into one in order.
+//! Merges several time-ordered log streams into one.
 //!
-//! Exact while every stream either has a line waiting or has ended. A stream that is silent but open
-//! holds the others back for [`Merge::patience`] only; its late lines then come late.
+//! The order is exact while every stream either has a buffered line or has ended. A stream that is open but silent
+//! delays the others for at most [`LogMerger::max_delay`]. Its late lines then arrive out of order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,34 +13,35 @@ use optimus_common::protocol::{LogChunk, LogLine};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// One stream of lines.
+/// One input stream.
 pub(crate) struct Source<K> {
     pub key: K,
     receiver: Option<mpsc::Receiver<LogChunk>>,
     waiting: VecDeque<LogLine>,
-    /// Newest line handed on, and how many of that very time: where to go on after a broken stream.
+    /// Timestamp of the last emitted line, and the number of lines emitted with that timestamp. A broken stream resumes
+    /// from here.
     pub position: Option<(Timestamp, u32)>,
-    /// Lines to leave out at the start, seen before the stream broke.
+    /// Lines to skip at the start, because they were emitted before the stream broke.
     skip: Option<(Timestamp, u32)>,
 }
 
-/// What comes next.
+/// The result of [`LogMerger::next`].
 pub(crate) enum Next<K> {
     Lines(Vec<(K, LogLine)>),
-    /// A stream has ended; it is out of the merge.
+    /// A stream has ended and was removed from the merge.
     Ended(Source<K>),
     /// No stream is left.
     Empty,
 }
 
-/// Lines handed on at once.
+/// Maximum number of lines emitted at once.
 const BATCH: usize = 256;
 
 pub(crate) struct Merge<K> {
     sources: Vec<Source<K>>,
-    /// How long a silent stream may hold the others back.
+    /// Maximum time that a silent stream may delay the others.
     patience: Duration,
-    /// Since when lines wait for a silent stream.
+    /// Time at which buffered lines started waiting for a silent stream.
     held_since: Option<Instant>,
 }
 
@@ -57,12 +58,12 @@ impl<K: Copy> Merge<K> {
         self.sources.len()
     }
 
-    /// Adds a stream; `position`, of a stream of the same kind before, leaves out what was seen then.
+    /// Adds a stream. Pass the `position` of an earlier stream from the same source to skip the lines already emitted.
     pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, position: Option<(Timestamp, u32)>) {
         self.sources.push(Source { key, receiver: Some(receiver), waiting: VecDeque::new(), position, skip: position });
     }
 
-    /// The next lines in order. Cancel-safe: lines stay in the merge until they are handed on.
+    /// Returns the next lines in order. Cancel-safe: lines stay buffered until they are returned.
     pub async fn next(&mut self) -> Next<K> {
         loop {
             self.fill_ready();
@@ -91,12 +92,12 @@ impl<K: Copy> Merge<K> {
         }
     }
 
-    /// Lines in order, as long as the order is sure; with `late`, as many as there are.
+    /// Takes lines for as long as their order is certain. With `late`, does not stop at a stream that has run empty.
     fn take(&mut self, late: bool) -> Vec<(K, LogLine)> {
         let mut lines = Vec::new();
         while lines.len() < BATCH {
             let heads = self.sources.iter_mut().filter(|source| !source.waiting.is_empty());
-            // The first of equals: streams stay in a stable order within a moment.
+            // Ties go to the first stream, which keeps the order stable within one timestamp.
             let Some(source) = heads.min_by_key(|source| source.waiting.front().map(|line| line.at)) else { break };
             let Some(line) = source.waiting.pop_front() else { break };
             source.position = Some(match source.position {
@@ -105,7 +106,7 @@ impl<K: Copy> Merge<K> {
             });
             lines.push((source.key, line));
             if source.waiting.is_empty() && !late && source.receiver.is_some() {
-                break; // its next line may come before those of the others
+                break; // this stream's next line may precede those of the others
             }
         }
         lines
@@ -124,7 +125,7 @@ impl<K: Copy> Merge<K> {
         }
     }
 
-    /// Waits until a silent stream has said something or ended.
+    /// Waits until a silent stream yields lines or ends.
     async fn receive(&mut self) {
         poll_fn(|cx| {
             let mut progress = false;

@@ -1,9 +1,9 @@
-//! The REST API, `/v1`, over TLS.
+//! The REST API (`/v1`), served over TLS.
 //!
-//! A connection ([`server`]) hands each request to the gate (`gate`: request id, bounds, host check,
-//! panics, log), the router picks a route from the table ([`routes`]), the route's permission is
-//! checked, and its handler (`v1`) answers from a snapshot of the state or proposes a command. The
-//! API decides nothing: `apply` does, and core renders the views.
+//! Each connection ([`server`]) passes its requests through `middleware` (request id, limits, host check, panic
+//! recovery, logging). The router then picks a route from the table in [`routes`] and checks its permission. The
+//! handler (`v1`) either responds from a state snapshot or proposes a command. The API makes no decisions: `apply`
+//! does, and the core crate renders the views.
 
 mod access;
 mod address;
@@ -67,15 +67,16 @@ use places::Places;
 use rates::Rates;
 use stream::{Hub, Streams};
 
-/// Most requests being answered at once; further ones get 503. Half of them may be one user's.
+/// Maximum number of requests in flight; further ones get 503. One user may hold half of them.
 pub const IN_FLIGHT_MAX: usize = 1024;
-/// Most long polls and streams of lines at once; further ones get 503. Half of them may be one user's.
+/// Maximum number of concurrent long polls and NDJSON streams; further ones get 503. One user may hold half of them.
 pub const WAITERS_MAX: usize = 1024;
 
-/// Most exports at once; further ones get 503. Each holds the state as bytes, and with a passphrase 128 MiB for a moment.
+/// Maximum number of concurrent exports; further ones get 503. Each holds the serialized state in memory, and briefly
+/// another 128 MiB if a passphrase is used.
 pub const EXPORTS_MAX: usize = 1;
 
-/// Bounds of one server. The defaults are what production runs with; tests take smaller ones.
+/// Limits of one API server. Production uses the defaults; tests use smaller values.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// [`server::CONNECTIONS_MAX`]
@@ -96,9 +97,9 @@ pub struct Limits {
     pub header: Duration,
     /// [`routes::REQUEST_TIMEOUT`]
     pub request: Duration,
-    /// [`rates::USER_RATE`]; 0: no limit.
+    /// [`rate_limit::USER_RATE`]; 0 disables the limit.
     pub user_rate: u32,
-    /// [`rates::ADDRESS_RATE`]; 0: no limit.
+    /// [`rate_limit::ADDRESS_RATE`]; 0 disables the limit.
     pub address_rate: u32,
 }
 
@@ -120,22 +121,22 @@ impl Default for Limits {
     }
 }
 
-/// Where and as whom to serve.
+/// Listeners, TLS settings and limits of the API server.
 pub struct ApiConfig {
-    /// Bound by the caller.
+    /// TCP listeners, already bound by the caller.
     pub listeners: Vec<TcpListener>,
-    /// For root of this host.
+    /// Unix socket for the host's root user.
     pub root: Option<RootSocket>,
-    /// Certificate and protocol versions; ALPN is set here.
+    /// Certificate and protocol versions. The API server sets ALPN itself.
     pub tls: Arc<rustls::ServerConfig>,
-    /// Names (or `name:port`) answered to, beside `localhost`, loopback and the listen addresses.
+    /// Allowed host names (or `name:port`), in addition to `localhost`, loopback and the listen addresses.
     pub allowed_hosts: Vec<String>,
-    /// Proxies whose word on who a client is counts.
+    /// Proxies whose forwarding headers are trusted to identify the client.
     pub trusted_proxies: Vec<Network>,
     pub limits: Limits,
 }
 
-/// What the API stands on.
+/// The services that the API depends on.
 #[derive(Clone)]
 pub struct ApiDeps {
     pub store: Store,
@@ -145,16 +146,16 @@ pub struct ApiDeps {
     pub cluster: Arc<dyn ClusterAdmin>,
     pub secrets: Arc<dyn SecretBox>,
     pub artifacts: Arc<Artifacts>,
-    /// Others register their figures with it too.
+    /// Metrics registry, shared with other components.
     pub metrics: Arc<Metrics>,
-    /// Around the leader and the agents.
+    /// Circuit breakers for calls to the leader and to agents.
     pub breakers: Arc<Breakers>,
-    /// To try them.
+    /// Sends test deliveries to webhooks.
     pub webhooks: Sender,
     pub sources: Option<Sources>,
 }
 
-/// One server's shared parts.
+/// State shared by all requests of one API server.
 pub(crate) struct Shared {
     pub deps: ApiDeps,
     pub hosts: AllowedHosts,
@@ -163,10 +164,10 @@ pub(crate) struct Shared {
     pub analytics: Analytics,
     pub in_flight: Places,
     pub waiters: Places,
-    /// Places of exports under way.
+    /// Permits for running exports.
     pub exports: Arc<Semaphore>,
     pub streams: Streams,
-    /// What goes into the audit log by itself.
+    /// Audit entries that have no accompanying state change.
     pub notes: access::Notes,
     pub limits: Limits,
     pub shutdown: CancellationToken,

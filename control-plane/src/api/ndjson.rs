@@ -1,5 +1,5 @@
-//! Streams of JSON lines, with a blank line when nothing else was sent for a while, so that proxies
-//! do not cut an idle stream and both ends notice a dead one.
+//! Newline-delimited JSON responses. An idle stream sends blank lines as heartbeats, so that proxies keep it open and
+//! both ends detect a dead connection.
 
 use std::time::Duration;
 
@@ -18,26 +18,26 @@ use super::context::Ctx;
 use super::places::Place;
 
 pub const NDJSON: &str = "application/x-ndjson";
-/// A blank line is sent after so long a silence.
+/// A blank line is sent after this much silence.
 pub const HEARTBEAT: Duration = Duration::from_secs(10);
-/// Pieces of an answer that may wait for a slow reader; then the writer waits.
+/// Number of chunks buffered for a slow reader before the writer blocks.
 const QUEUE: usize = 16;
 
-/// The writing end of a stream. Writes wait for the reader; false means it has gone.
+/// The writing end of an NDJSON stream. Writes wait for the reader, and return `false` if it has disconnected.
 pub(crate) struct Lines {
     queue: mpsc::Sender<Bytes>,
-    /// The server is stopping; a stream that may go on for ever must end.
+    /// Cancelled when the server shuts down. Unbounded streams must then end.
     pub shutdown: CancellationToken,
     _place: Place,
 }
 
 impl Lines {
-    /// For a stream that is written otherwise than as an answer of its own.
+    /// Creates a writer for a stream that is not an HTTP response of its own.
     pub fn new(queue: mpsc::Sender<Bytes>, shutdown: CancellationToken, place: Place) -> Self {
         Lines { queue, shutdown, _place: place }
     }
 
-    /// Sends values as lines, in one piece.
+    /// Sends the values as one chunk, one line per value.
     pub async fn send<'a, T: Serialize + 'a>(&self, values: impl IntoIterator<Item = &'a T>) -> bool {
         let mut piece = Vec::new();
         for value in values {
@@ -54,7 +54,7 @@ impl Lines {
         self.queue.send(Bytes::from_static(b"\n")).await.is_ok()
     }
 
-    /// Resolves when the reader has gone or the server stops.
+    /// Resolves when the reader disconnects or the server shuts down.
     pub async fn ended(&self) {
         tokio::select! {
             () = self.queue.closed() => {}
@@ -63,7 +63,8 @@ impl Lines {
     }
 }
 
-/// Answers with what `write` writes. Its task ends with the reader, or by itself; `write` must look at [`Lines::ended`].
+/// Responds with the stream that `write` produces. The task runs until it finishes or the reader disconnects. `write`
+/// must watch [`NdjsonWriter::ended`].
 pub(crate) fn respond<F, Fut>(ctx: &Ctx, index: u64, place: Place, write: F) -> Response
 where
     F: FnOnce(Lines) -> Fut,
@@ -73,13 +74,13 @@ where
     let lines = write(Lines { queue, shutdown: ctx.shared.shutdown.clone(), _place: place });
     let revoked = access::revoked(ctx.shared.clone(), ctx.admitted.clone());
     let task = async {
-        // Whoever may no longer read it, or may read something else of it, asks anew.
+        // End the stream when access is revoked or changes. The client must send a new request.
         tokio::select! {
             () = lines => {}
             () = revoked => {}
         }
     };
-    // The task lives inside the body: whoever drops the connection drops it too, and nothing is left to join.
+    // The body owns the task, so dropping the connection drops the task too and leaves nothing to join.
     let body = stream::unfold((Some(Box::pin(task)), pieces), |(mut task, mut pieces)| async move {
         loop {
             let Some(running) = task.as_mut() else {

@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document, made from the table of routes.
+//! Generates the OpenAPI 3.1 document from the route table.
 
 use std::sync::OnceLock;
 
@@ -23,16 +23,16 @@ use super::routes::{Patience, Route, find, split_verb, table};
 use super::v1::patch::MERGE_PATCH;
 use crate::auth::Permission;
 
-/// The newest version of the API. All are served side by side.
+/// The latest API version. All versions are served side by side.
 pub const NEWEST: u8 = 2;
 
-/// Where schemas are in a document: what refers to one begins so.
+/// Prefix of a schema reference in the document.
 pub(crate) const SCHEMAS: &str = "#/components/schemas/";
 
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 
-/// The document of a version.
+/// Builds the OpenAPI document for an API version.
 pub fn document(version: u8) -> OpenApi {
     let mut components = Components::new();
     components.add_security_scheme(BEARER, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
@@ -46,7 +46,7 @@ pub fn document(version: u8) -> OpenApi {
     }
     components.schemas.insert(Problem::name().into_owned(), Problem::schema());
     components.schemas.insert(FieldError::name().into_owned(), FieldError::schema());
-    // Parameters do not bring the schemas they refer to.
+    // utoipa does not collect the schemas that parameters refer to.
     components.schemas.insert(Consistency::name().into_owned(), Consistency::schema());
     let info = InfoBuilder::new()
         .title("Optimus")
@@ -62,7 +62,7 @@ pub fn document(version: u8) -> OpenApi {
     OpenApiBuilder::new().info(info).paths(paths).components(Some(components)).tags(Some(tags)).build()
 }
 
-/// The document as it is served and checked in.
+/// Serializes the document in the form that is served and checked in.
 pub fn document_json(version: u8) -> Bytes {
     let mut document = serde_json::to_value(document(version)).expect("the document holds strings and numbers only");
     say_bounds(&mut document);
@@ -71,13 +71,13 @@ pub fn document_json(version: u8) -> Bytes {
     text.into()
 }
 
-/// The document of a version, made when it is first asked for.
+/// Returns the serialized document for a version, building it on first use.
 pub fn served(version: u8) -> Bytes {
     static MADE: [OnceLock<Bytes>; NEWEST as usize] = [const { OnceLock::new() }; NEWEST as usize];
     MADE[usize::from(version) - 1].get_or_init(|| document_json(version)).clone()
 }
 
-/// Says how large numbers may be: ours are unsigned, and OpenAPI has no format for those.
+/// Adds a `maximum` to unsigned integers, because OpenAPI has no unsigned formats.
 fn say_bounds(schema: &mut Value) {
     match schema {
         Value::Object(map) => {
@@ -108,7 +108,7 @@ fn http_method(route: &Route) -> HttpMethod {
     }
 }
 
-/// What all operations share is added here, so that no handler can forget it.
+/// Adds the parameters, responses and headers common to all operations, so that no handler can omit them.
 fn describe(route: &Route, version: u8) -> Operation {
     let mut operation = route.operation.clone();
     operation.extensions = Some(ExtensionsBuilder::new().add("x-permission", route.permission.as_str()).build());
@@ -176,20 +176,20 @@ fn describe(route: &Route, version: u8) -> Operation {
     operation
 }
 
-/// What every list takes.
+/// Parameters that every list accepts.
 const LISTS: [(&str, &str); 3] = [
     ("filter", "Only items of which this is so (AIP-160): `phase = \"degraded\" AND spec.labels.team = \"web\"`."),
     ("order_by", "`field` or `field desc`, with commas between. Default: the order told above."),
     ("fields", "Only these fields of each item, with commas between: `workload,phase,deployment.phase`."),
 ];
 
-/// What lists take that do not name it themselves.
+/// Long-poll parameters for lists that do not declare their own.
 const WAITING: [(&str, &str); 2] = [
     ("index", "Answer when the page is another than it was at this state index; or send `If-None-Match`."),
     ("wait", "How long to wait for it: default 30 s, at most 60 s."),
 ];
 
-/// What makes something anew each time: a key would not make a retry the same.
+/// Routes that produce a new result on every call, so an idempotency key has no effect.
 const ONCE: [&str; 9] = [
     "/v1/join-tokens",
     "/v1/login-codes",
@@ -202,12 +202,12 @@ const ONCE: [&str; 9] = [
     "/v1/plan",
 ];
 
-/// Whether it changes, or removes, what was there.
+/// Returns whether the route modifies or removes an existing object.
 fn replaces(route: &Route) -> bool {
     matches!(route.method, http::Method::PUT | http::Method::PATCH | http::Method::DELETE)
 }
 
-/// The schema of the pages it answers with, if it does.
+/// Returns the name of the route's page schema, if the route is a paginated list.
 pub(crate) fn page_of(route: &Route) -> Option<&str> {
     let Some(RefOr::T(response)) = route.operation.responses.responses.get("200") else { return None };
     let Some(RefOr::T(content)) = response.content.get("application/json") else { return None };
@@ -215,7 +215,7 @@ pub(crate) fn page_of(route: &Route) -> Option<&str> {
     page.ref_location.strip_prefix(SCHEMAS).filter(|name| name.starts_with("Page_"))
 }
 
-/// Whether it answers with pages.
+/// Returns whether the route is a paginated list.
 fn is_list(route: &Route) -> bool {
     page_of(route).is_some()
 }
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(operations, table().len(), "the document has operations that are not in the table");
     }
 
-    /// The one that came last would describe both. `#[schema(as = Other)]` gives a type another name here.
+    /// With duplicate names, the last schema would replace the other. Use `#[schema(as = Other)]` to rename one.
     #[test]
     fn no_two_types_have_one_name() {
         let described = serde_json::to_value(document(1)).unwrap()["components"]["schemas"].take();

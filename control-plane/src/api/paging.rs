@@ -1,4 +1,5 @@
-//! Pages by key: the token names the last item seen, so items that come and go shift nothing.
+//! Keyset pagination. A page token names the last item returned, so adding or removing items does not shift later
+//! pages.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,10 +14,10 @@ use super::part::part;
 use super::problem::ApiError;
 use super::shape::{Listed, Shape};
 
-/// Longest token read. The filter is in it, and what the last item was ordered by.
+/// Maximum length of a page token. The token contains the filter and the last item's sort values.
 const TOKEN_MAX: usize = 8 * 1024;
 
-/// Does what may look at every row there is, so that no other request waits for it.
+/// Runs work that may scan every row, without blocking other requests on the same runtime thread.
 pub(crate) fn at_length<T>(work: impl FnOnce() -> T) -> T {
     match tokio::runtime::Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
@@ -24,7 +25,7 @@ pub(crate) fn at_length<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Rows of which it is known how many there are: those after a page are counted without a look at them.
+/// An iterator of known length. `count` returns the number of remaining rows without visiting them.
 pub(crate) struct Counted<I> {
     pub rows: I,
     pub left: usize,
@@ -44,23 +45,23 @@ impl<I: Iterator> Iterator for Counted<I> {
     }
 }
 
-/// A page token: the list and filter it belongs to, and the key of the last item.
+/// A page token: the list and filter that it belongs to, and the key of the last item.
 #[derive(Debug, Serialize, Deserialize)]
 struct Token {
     scope: String,
     after: String,
-    /// What the first page said of how many there are. It is not counted again.
+    /// The total reported on the first page. Later pages do not count again.
     #[serde(default)]
     total: u64,
 }
 
-/// Which page of a list was asked for.
+/// The requested page of a list.
 #[derive(Debug)]
 pub(crate) struct PageRequest {
     pub size: usize,
-    /// Key of the last item of the page before, where the list's own order counts.
+    /// Key of the previous page's last item, if the list is in its default order.
     pub after: Option<String>,
-    /// Its place, where another order was asked for.
+    /// Cursor of the previous page's last item, if `order_by` was given.
     ordered_after: Option<String>,
     total: Option<u64>,
     scope: String,
@@ -68,7 +69,8 @@ pub(crate) struct PageRequest {
 }
 
 impl PageRequest {
-    /// `scope` names list and filters; a token of another one is refused. A size above [`PAGE_MAX`] is cut down to it.
+    /// `scope` identifies the list and its filters; a token from another scope is rejected. The size is capped at
+    /// [`PAGE_MAX`].
     pub fn new(size: Option<u32>, token: Option<&str>, mut scope: String, shape: Shape) -> Result<Self, ApiError> {
         scope.push_str(shape.scope());
         let size = match size {
@@ -92,7 +94,8 @@ impl PageRequest {
         Ok(PageRequest { size, after, ordered_after, total, scope, shape })
     }
 
-    /// One page of the rows after the last one seen, as was asked for. Rows that `render` passes over are not on it.
+    /// Builds one page from the rows after the cursor and applies the list options. Rows for which `render` returns
+    /// `None` are omitted.
     pub fn list<R, T: Serialize>(
         &self,
         index: u64,
@@ -118,8 +121,8 @@ impl PageRequest {
         self.choose(index, rows, keyed, part, leaf, |item| item)
     }
 
-    /// The same for a list that is looked at as a whole, where `glance` says all that its items are chosen and ordered by: only those
-    /// on the page are rendered.
+    /// Like [`PageRequest::list`], for a list that must be scanned in full. `summary` provides every field used for
+    /// filtering and sorting, so only the rows on the page are rendered.
     pub fn list_by<R, G: Serialize, T: Serialize>(
         &self,
         index: u64,
@@ -146,29 +149,29 @@ impl PageRequest {
             let keyed = rows.by_ref().inspect(|_| looked_at += 1).filter_map(keyed);
             at_length(|| self.shape.cut(self.size, self.ordered_after.as_deref(), keyed, seen, at, shown))?
         };
-        // Of those that were not looked at as many fit, we take it, as of the others.
+        // Assume that the unscanned rows match the filter at the same rate as the scanned ones.
         let estimate = || found.fitting * (looked_at + rows.count() as u64) / looked_at.max(1);
         let total_size_estimate = self.total.unwrap_or_else(estimate);
         let next_page_token = found.next.map(|place| self.token(&place, total_size_estimate));
         Ok(Listed::Shaped(Page { items: found.items, next_page_token, index, total_size_estimate }))
     }
 
-    /// What to leave out, if nothing else was asked for beside the list's own parameters.
+    /// Returns the optional filter, or `None` if `order_by` or `fields` was given as well.
     pub fn only_filter(&self) -> Option<Option<&Filter>> {
         self.shape.only_filter()
     }
 
-    /// Whether `fields` names it: what is looked up only then.
+    /// Returns whether `fields` includes `field`. Some values are only looked up when requested this way.
     pub fn names(&self, field: &str) -> bool {
         self.shape.names(field)
     }
 
-    /// Whether a filter or an order was asked for: then the list is looked at as a whole.
+    /// Returns whether a filter or an order was given, which requires scanning the whole list.
     pub fn is_chosen(&self) -> bool {
         !self.shape.scope().is_empty()
     }
 
-    /// The same, where these fields, such as `deployment.phase`, are all that it takes.
+    /// Returns whether the list is filtered or sorted using only the given fields, such as `deployment.phase`.
     pub fn is_chosen_by(&self, fields: &[&str]) -> bool {
         self.is_chosen() && self.shape.chosen_by().all(|path| fields.contains(&&*path.join(".")))
     }
@@ -178,7 +181,7 @@ impl PageRequest {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("two strings are JSON"))
     }
 
-    /// The key of the last item seen, read back.
+    /// Parses the key of the previous page's last item.
     pub fn after<K: std::str::FromStr>(&self) -> Result<Option<K>, ApiError> {
         let parse = |text: &String| text.parse().map_err(|_| ApiError::bad_request("query: page_token is not one of ours"));
         self.after.as_ref().map(parse).transpose()

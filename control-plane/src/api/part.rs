@@ -1,11 +1,12 @@
-//! Some fields of an object as a value, at no more than their cost: a list is put in order by what one or two fields of each
-//! of its thousands of items say.
+//! Serializes selected fields of an object without paying for the others. A list with thousands of items is usually
+//! filtered on only one or two fields.
 
 use serde::ser::{Serialize, SerializeMap, SerializeStruct, Serializer};
 use serde_json::value::Serializer as Whole;
 use serde_json::{Error, Map, Value};
 
-/// The fields of an object that are among `names`; what is no object is there as a whole.
+/// Serializes only the fields of `item` that are listed in `names`. A value that is not an object is serialized in
+/// full.
 pub(crate) fn part<T: Serialize>(item: &T, names: &[&str]) -> Result<Value, Error> {
     item.serialize(Part { names, kept: Map::new(), name: None })
 }
@@ -13,7 +14,7 @@ pub(crate) fn part<T: Serialize>(item: &T, names: &[&str]) -> Result<Value, Erro
 struct Part<'a> {
     names: &'a [&'a str],
     kept: Map<String, Value>,
-    /// Of the value that comes next, if it is to be kept.
+    /// Key of the next map value, if that value is selected.
     name: Option<String>,
 }
 

@@ -1,6 +1,7 @@
-//! Places that are few: of connections, of requests under way, of those that wait for something, of streams.
+//! Global and per-user concurrency limits for connections, requests, long polls and streams.
 //!
-//! All users share them, and none of them can take them all. Of connections, an address is the user.
+//! All users share one pool of permits, and no single user can hold all of them. For connections, the client address
+//! counts as the user.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,16 +14,17 @@ use super::problem::{ApiError, RETRY_DEFAULT};
 
 type Held = Arc<Mutex<BTreeMap<Arc<str>, usize>>>;
 
+/// A pool of permits with a limit per user.
 pub(crate) struct Places {
-    /// What takes them, for refusals.
+    /// Name of the limited resource, for error messages.
     what: &'static str,
     all: Arc<Semaphore>,
     per_user: usize,
-    /// By those who hold any.
+    /// Number of permits per user, for users who hold any.
     held: Held,
 }
 
-/// Given back when it is dropped.
+/// One unit of a concurrency limit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     _all: OwnedSemaphorePermit,
@@ -34,41 +36,41 @@ impl Places {
         Places { what, all: Arc::new(Semaphore::new(all)), per_user, held: Held::default() }
     }
 
-    /// Half of them for one user.
+    /// Creates a limiter in which one user may hold half of the permits.
     pub fn halved(what: &'static str, all: usize) -> Self {
         Places::new(what, all, all.div_ceil(2))
     }
 
-    /// One for somebody who is not known yet.
+    /// Acquires a permit for a caller who is not yet identified.
     ///
     /// # Errors
-    /// 503 when there is none.
+    /// 503 if no permit is available.
     pub fn take(&self) -> Result<Place, ApiError> {
         let all = self.all.clone().try_acquire_owned();
         let all = all.map_err(|_| ApiError::overloaded(format!("the server has its fill of {}", self.what)))?;
         Ok(Place { _all: all, user: None })
     }
 
-    /// The same, as soon as there is one.
+    /// Waits for a permit for a caller who is not yet identified.
     pub async fn wait(&self) -> Place {
         let all = self.all.clone().acquire_owned().await.expect("nobody closes it");
         Place { _all: all, user: None }
     }
 
-    /// One for a user.
+    /// Acquires a permit for `user`.
     ///
     /// # Errors
-    /// 503 when there is none, 429 when the user holds as many as one may.
+    /// 503 if no permit is available, 429 if the user is at the per-user limit.
     pub fn take_for(&self, user: &Arc<str>) -> Result<Place, ApiError> {
         let mut place = self.take()?;
         self.belongs(&mut place, user)?;
         Ok(place)
     }
 
-    /// Says whose place it is.
+    /// Assigns an acquired permit to `user`.
     ///
     /// # Errors
-    /// 429 when the user holds as many as one may.
+    /// 429 if the user is at the per-user limit.
     pub fn belongs(&self, place: &mut Place, user: &Arc<str>) -> Result<(), ApiError> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let count = held.get(user).copied().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The one place where errors meet HTTP: every error is `application/problem+json` (RFC 9457).
+//! Maps errors to HTTP responses. Every error is sent as `application/problem+json` (RFC 9457).
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -19,34 +19,34 @@ use crate::auth::{AuthError, LoginError, Permission};
 use crate::store::ProposeError;
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// Where the documentation of a code lives.
+/// Base URL of the error code documentation.
 const ERRORS_URI: &str = "https://optimus.dev/errors/";
-/// What the IETF's draft of rate limits calls a quota that is used up.
+/// Problem type for an exceeded quota, from the IETF rate limit draft.
 const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-problem-types#quota-exceeded";
-/// Most faults of one body that are listed; more are counted in the detail.
+/// Maximum number of field errors listed. Further ones are only counted in the detail.
 pub const FIELD_ERRORS_MAX: usize = 50;
-/// Pause suggested when the server does not know better.
+/// Retry delay suggested when the server has no better estimate.
 pub const RETRY_DEFAULT: Duration = Duration::from_secs(1);
 
-/// An error on its way to becoming a [`Problem`]. The request id is added at the gate.
+/// An error that will be sent as a [`Problem`]. The request id is added when the response is built.
 #[derive(Debug, Clone)]
 pub struct ApiError(Box<Fault>);
 
-/// What an [`ApiError`] says. Boxed, so that results stay small where all goes well.
+/// The contents of an [`ApiError`]. Boxed to keep results small on the success path.
 #[derive(Debug, Clone)]
 pub struct Fault {
     pub status: StatusCode,
     pub code: Code,
     pub detail: String,
-    /// Replaces the code's own text.
+    /// Overrides the error code's default hint.
     pub hint: Option<String>,
     pub errors: Vec<FieldError>,
     pub retry_after: Option<Duration>,
-    /// For 405.
+    /// The `Allow` header of a 405 response.
     pub allow: Option<String>,
-    /// For 426: what to change to.
+    /// The `Upgrade` header of a 426 response.
     pub upgrade: Option<&'static str>,
-    /// The quota that is used up.
+    /// Name of the rate limit policy that was exceeded.
     pub violated: Option<&'static str>,
 }
 
@@ -60,11 +60,11 @@ impl ApiError {
     pub fn bad_request(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::BAD_REQUEST, code::BAD_REQUEST, detail)
     }
-    /// Who it is, is not known. `hint`: what would help in this very case.
+    /// 401: the caller is not authenticated. `hint` gives advice for this specific case.
     pub fn unauthenticated(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         ApiError::new(StatusCode::UNAUTHORIZED, code::UNAUTHENTICATED, detail).hint(hint)
     }
-    /// Who it is may not do it. `hint`: what would help in this very case.
+    /// 403: the caller lacks permission. `hint` gives advice for this specific case.
     pub fn forbidden(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         ApiError::new(StatusCode::FORBIDDEN, code::FORBIDDEN, detail).hint(hint)
     }
@@ -96,7 +96,7 @@ impl ApiError {
     pub fn gone(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::GONE, code::GONE, detail)
     }
-    /// A body that was read but breaks a rule; the faults by JSON pointer.
+    /// 422: the body was parsed but failed validation. `errors` identifies the fields by JSON pointer.
     pub fn invalid(code: Code, detail: impl Into<String>, mut errors: Vec<FieldError>) -> Self {
         let mut error = ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code, detail);
         if errors.len() > FIELD_ERRORS_MAX {
@@ -116,7 +116,7 @@ impl ApiError {
     pub fn host_not_allowed(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::FORBIDDEN, code::HOST_NOT_ALLOWED, detail)
     }
-    /// A fault of ours: the cause goes to the log, not to the client.
+    /// 500: an internal error. The cause is logged and not sent to the client.
     pub fn internal(cause: impl std::fmt::Display) -> Self {
         tracing::error!(error = %cause, "request failed");
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, code::INTERNAL, "the server failed to answer")
@@ -130,7 +130,7 @@ impl ApiError {
         self
     }
 
-    /// The error as clients see it.
+    /// Converts the error to the form that clients see.
     pub fn problem(&self, request_id: &str) -> Problem {
         let retryable = matches!(self.status.as_u16(), 429 | 502 | 503 | 504);
         let docs_url = format!("{ERRORS_URI}{}", self.code.code);
@@ -160,7 +160,7 @@ impl ApiError {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         if let Some(after) = self.retry_after {
-            // Whole seconds, rounded up: too early a retry is worse than a late one.
+            // Round up to whole seconds: retrying too early is worse than retrying late.
             headers.insert(RETRY_AFTER, HeaderValue::from(after.as_millis().div_ceil(1000).clamp(1, 3600) as u64));
         }
         if let Some(allow) = self.allow.as_deref().and_then(|allow| HeaderValue::try_from(allow).ok()) {
@@ -207,7 +207,7 @@ impl From<ProposeError> for ApiError {
     }
 }
 
-/// What would let somebody do it who may not.
+/// Returns a hint on how to obtain `permission`.
 fn allowed_by(permission: Permission) -> String {
     match permission.rank() {
         Some(rank) => format!(

@@ -1,8 +1,8 @@
-//! How many requests a user, each of their API keys and an address may send, in a sliding window.
+//! Sliding-window rate limits per user, per API key and per client address.
 //!
-//! Each server counts for itself, and every second tells the leader who asks much of it; the leader answers with what
-//! they asked of the other servers ([`crate::rate_shares`]). What is not known yet is what may be asked too much: at
-//! most the quota again for each further server, and only in the first two seconds of a rush.
+//! Each server counts locally and reports its busiest clients to the leader every second. The leader replies with those
+//! clients' usage on the other servers ([`crate::rate_limit_sync`]). Usage that is not yet synchronized can exceed the
+//! limit: by at most one more quota for each additional server, and only in the first two seconds of a burst.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,24 +17,24 @@ use optimus_common::window::{Quota, SlidingWindow, Verdict};
 
 use super::problem::ApiError;
 
-/// Requests a user may send in a minute.
+/// Requests per minute allowed for one user.
 pub const USER_RATE: u32 = 60_000;
-/// Requests an address may send in a minute: several users may share it.
+/// Requests per minute allowed for one address, which several users may share.
 pub const ADDRESS_RATE: u32 = 120_000;
 pub const RATE_WINDOW: Duration = Duration::from_secs(60);
-/// Users and addresses counted at once. When full, the half that asked least begins anew.
+/// Maximum number of users and addresses tracked. At the limit, the less active half is evicted.
 const COUNTED_MAX: usize = 8192;
-/// Who has used less than this part of a quota is not worth telling others.
+/// A client is only reported to other servers once it has used more than its quota divided by this.
 const TOLD_FROM: u32 = 16;
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 
-/// Who is counted.
+/// The subject of a rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Who {
     User(Arc<str>),
-    /// One program of a user does not use up what their others need: it has half.
+    /// An API key gets half of its user's quota, so that one program cannot starve the user's other programs.
     Key(KeyId),
     Address(IpAddr),
 }
@@ -52,7 +52,7 @@ impl Who {
         }
     }
 
-    /// Its name among servers: nobody's name or address is told on.
+    /// Returns a hash that identifies the key between servers without disclosing names or addresses.
     fn number(&self) -> u64 {
         let hash = match self {
             Who::User(name) => blake3::hash(format!("user {name}").as_bytes()),
@@ -66,7 +66,7 @@ impl Who {
 #[derive(Debug, Default)]
 struct Counted {
     window: SlidingWindow,
-    /// What it asked of other servers, as last heard, and when.
+    /// The last reported usage on other servers, and the time of that report.
     elsewhere: (u32, Duration),
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Rates {
     counted: Mutex<BTreeMap<Who, Counted>>,
 }
 
-/// Where somebody stands, for the answer's headers.
+/// A client's remaining quota, for the response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
     policy: &'static str,
@@ -86,7 +86,7 @@ pub(crate) struct Standing {
 }
 
 impl Rates {
-    /// Requests in a minute; 0: as many as they like.
+    /// Takes the limits in requests per minute; 0 means unlimited.
     pub fn new(user: u32, address: u32) -> Self {
         let quota = |most| Quota { most, window: RATE_WINDOW };
         Rates { user: quota(user), address: quota(address), counted: Mutex::default() }
@@ -104,7 +104,7 @@ impl Rates {
         self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a request.
+    /// Counts a request, and fails with 429 if the quota is exhausted.
     pub fn take(&self, who: Who, now: Duration) -> Result<Option<Standing>, (ApiError, Standing)> {
         let quota = self.quota(&who);
         if quota.most == 0 {
@@ -116,7 +116,7 @@ impl Rates {
             make_room(&mut counted, quota, now);
         }
         let held = counted.entry(who).or_default();
-        // What others told is forgotten when they fall silent.
+        // Remote usage expires when the reports stop.
         let (elsewhere, heard) = held.elsewhere;
         let elsewhere = if now.saturating_sub(heard) < RATE_WINDOW { elsewhere } else { 0 };
         match held.window.take(quota, elsewhere, now) {
@@ -130,7 +130,7 @@ impl Rates {
         }
     }
 
-    /// Those who ask much, by number.
+    /// Returns the usage of the busiest clients, by anonymized id.
     pub fn busy(&self, now: Duration) -> Vec<(u64, u32)> {
         let mut counted = self.counted();
         let busy = counted.iter_mut().filter_map(|(who, held)| {
@@ -142,7 +142,7 @@ impl Rates {
         busy.collect()
     }
 
-    /// What they asked of others.
+    /// Records clients' usage on other servers.
     pub fn hear(&self, elsewhere: &[(u64, u32)], now: Duration) {
         let elsewhere: BTreeMap<u64, u32> = elsewhere.iter().copied().collect();
         for (who, held) in self.counted().iter_mut() {
@@ -159,7 +159,7 @@ fn make_room(counted: &mut BTreeMap<Who, Counted>, quota: Quota, now: Duration) 
         held.window.used() > 0
     });
     if counted.len() >= COUNTED_MAX {
-        // Half of them, so that not every request of a flood from everywhere has to look again.
+        // Evict half, so that a flood from many addresses does not repeat this scan on every request.
         let mut used: Vec<u32> = counted.values().map(|held| held.window.used()).collect();
         used.sort_unstable();
         let least = used[used.len() / 2];
@@ -168,7 +168,7 @@ fn make_room(counted: &mut BTreeMap<Who, Counted>, quota: Quota, now: Duration) 
 }
 
 impl Standing {
-    /// The headers of the IETF's draft: the quota, what is left of it, and when all of it is back.
+    /// Writes the headers of the IETF draft: the quota, the remainder, and the time until it is fully restored.
     pub fn write(&self, headers: &mut HeaderMap) {
         let Standing { policy, quota, left, reset } = self;
         let reset = reset.as_millis().div_ceil(1000);
@@ -181,7 +181,7 @@ impl Standing {
         }
     }
 
-    /// Of two, the one that ends sooner.
+    /// Returns the status with fewer requests remaining.
     pub fn tighter(self, other: Standing) -> Standing {
         if other.left < self.left { other } else { self }
     }

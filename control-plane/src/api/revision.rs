@@ -1,7 +1,8 @@
-//! `If-Match` and `If-None-Match` of changes.
+//! `If-Match` and `If-None-Match` preconditions on writes.
 //!
-//! An object's ETag is `"STAMP-HASH"`: the stamp changes with what people set, the hash with anything that is shown. A
-//! change looks at the stamp alone, and the command carries it, so that `apply` decides: nobody comes in between.
+//! An object's ETag is `"STAMP-HASH"`. The stamp changes when a user modifies the object; the hash changes with any
+//! part of its representation. A write compares only the stamp. The command carries the stamp so that `apply` makes the
+//! final check, and no other write can come in between.
 
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderName, Method, StatusCode};
@@ -13,7 +14,7 @@ use super::problem::ApiError;
 use super::routes::split_verb;
 use super::v1::{access, nodes};
 
-/// The object a request is about, if it is one that has a stamp.
+/// Returns the object that a request targets, if that kind of object has a stamp.
 pub(crate) fn row(ctx: &Ctx, state: &State) -> Result<Option<Row>, ApiError> {
     let route = ctx.trace.route.get().copied().unwrap_or_default();
     let path = split_verb(route).0.splitn(3, '/').nth(2).unwrap_or_default();
@@ -46,7 +47,7 @@ pub(crate) fn row(ctx: &Ctx, state: &State) -> Result<Option<Row>, ApiError> {
     }))
 }
 
-/// An ETag of an object: its stamp, and a hash of what is shown.
+/// Builds an object's ETag from its stamp and the hash of its representation.
 pub(crate) fn tag(stamp: Option<u64>, hash: &str) -> String {
     match stamp {
         Some(stamp) => format!("\"{stamp:x}-{}\"", hash.trim_matches('"')),
@@ -54,24 +55,25 @@ pub(crate) fn tag(stamp: Option<u64>, hash: &str) -> String {
     }
 }
 
-/// The stamp in a tag; a bare revision will do too.
+/// Parses the stamp from an ETag. A tag with only a revision is accepted too.
 fn stamp_of(tag: &str) -> Option<u64> {
     let tag = tag.trim().strip_prefix("W/").unwrap_or(tag.trim()).strip_prefix('"')?.strip_suffix('"')?;
     u64::from_str_radix(tag.split('-').next()?, 16).ok()
 }
 
-/// The tag that only this stamp fits.
+/// Returns an ETag that matches only this stamp.
 pub(crate) fn exactly(stamp: u64) -> String {
     format!("\"{stamp:x}\"")
 }
 
-/// Checks the request's conditions, and gives what must still be so when the change is applied: the stamp of an object.
+/// Checks the request's preconditions. Returns the object and the stamp that it must still have when the command is
+/// applied.
 pub(crate) fn condition(ctx: &Ctx, state: &State) -> Result<Option<(Row, Option<u64>)>, ApiError> {
     let given = |name: HeaderName| ctx.parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let (matches, none) = (given(IF_MATCH), given(IF_NONE_MATCH));
     let is_asked = matches.is_some() || none.is_some();
     let Some(row) = row(ctx, state)? else {
-        // A key or a session is never another one than it was made: any is the one that was seen.
+        // API keys and sessions are immutable, so `If-Match: *` always refers to the version that the client saw.
         let is_any = matches.is_some_and(|tags| tags.trim() == "*") && none.is_none();
         if is_asked && !(is_any && ctx.parts.method == Method::DELETE) {
             return Err(ApiError::bad_request("there is no revision here that If-Match or If-None-Match could name"));
@@ -79,7 +81,7 @@ pub(crate) fn condition(ctx: &Ctx, state: &State) -> Result<Option<(Row, Option<
         return Ok(None);
     };
     if !is_asked {
-        // From the second version on, who replaces or removes something must say what they have seen of it.
+        // From v2 on, a request that replaces or removes an object must state which version the client saw.
         if ctx.version >= 2 && matches!(ctx.parts.method, Method::PUT | Method::PATCH | Method::DELETE) {
             let detail = "the request says neither If-Match nor If-None-Match";
             let error = ApiError::new(StatusCode::PRECONDITION_REQUIRED, code::PRECONDITION_REQUIRED, detail);

@@ -1,8 +1,8 @@
-//! The routes, as data.
+//! The route table and request dispatch.
 //!
-//! A route's method, path and documentation come from one annotation (`#[utoipa::path]`) on its
-//! handler, and it cannot be listed without naming the [`Permission`] it needs. The router, the
-//! OpenAPI document and the tests are all made from this one table.
+//! A route's method, path and documentation come from the `#[utoipa::path]` annotation on its handler. A route cannot
+//! be listed without the [`Permission`] that it requires. The router, the OpenAPI document and the tests are all built
+//! from this table.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,19 +30,19 @@ use super::shape::{Fields, Shape};
 use super::{access, compress, console, idempotency, logs, stream, v1, watch};
 use crate::auth::{self, By, Permission};
 
-/// A handler runs after its permission was checked.
+/// A route handler. It runs after the permission check.
 pub(crate) type Handler = fn(Ctx) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>>;
 
-/// How long a handler may take to begin its answer.
+/// Selects the time limit for a handler to start its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Patience {
     /// [`REQUEST_TIMEOUT`].
     Plain,
-    /// May wait for a change on request: up to [`super::watch::WAIT_MAX`] more.
+    /// Supports long polling, which adds up to [`super::watch::WAIT_MAX`].
     Waits,
 }
 
-/// A request must begin its answer by then.
+/// Time limit for a handler to start its response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Patience {
@@ -54,30 +54,31 @@ impl Patience {
     }
 }
 
-/// What a route's permission is asked for.
+/// Determines the scope in which a route's permission is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The project and environment in its path; without them, the cluster.
+    /// The project and environment in the path, or the whole cluster if the path has neither.
     Path,
-    /// Each row: its handler shows, or takes, only those that the principal may have to do with.
+    /// Each row's own scope. The handler returns or accepts only rows that the principal may access.
     Rows,
 }
 
 /// One operation of the API.
 pub struct Route {
     pub method: Method,
-    /// As documented: `/v1/projects/{project}/envs/{env}/workloads/{workload}:scale`.
+    /// The documented path, such as `/v1/projects/{project}/envs/{env}/workloads/{workload}:scale`.
     pub path: &'static str,
-    /// The same in later versions that have it, the second first.
+    /// The paths in later API versions that have this route, starting with v2.
     pub later: Vec<&'static str>,
     pub permission: Permission,
     pub patience: Patience,
     pub place: Place,
     pub(crate) handler: Handler,
     pub(crate) operation: Operation,
-    /// Adds the schemas it refers to, directly and through others. Those of all routes together take 100 MB: nobody holds them.
+    /// Collects the schemas that the route refers to, directly or indirectly. They are not kept in memory, because
+    /// those of all routes take 100 MB.
     pub(crate) schemas: fn(&mut Vec<(String, RefOr<Schema>)>),
-    /// Of the items of its list, once somebody has asked for some of them.
+    /// The fields of the list's items, computed when a request first needs them.
     pub(crate) fields: OnceLock<Option<Fields>>,
 }
 
@@ -104,25 +105,25 @@ macro_rules! route {
     };
 }
 
-/// What ends with the first version, and what takes its place.
+/// Routes that exist only in v1, each with its successor.
 const ENDS_WITH_V1: [(&str, &str); 1] = [("/v1/status", "/v2/fleet/summary")];
-/// Since when it is announced, as seconds since 1970, and when the first version may go.
+/// The deprecation date in seconds since 1970, and the earliest date on which v1 may be removed.
 const DEPRECATED_SINCE: &str = "@1797465600";
 const SUNSET: &str = "Fri, 31 Dec 2027 00:00:00 GMT";
 
-/// The version a path is of; what has none is the same in all.
+/// Returns the API version of a path. Unversioned paths are the same in all versions and count as 1.
 pub(crate) fn version_of(path: &str) -> u8 {
     path.strip_prefix("/v").and_then(|rest| rest.split('/').next()?.parse().ok()).unwrap_or(1)
 }
 
-/// The paths of a route in versions after the first.
+/// Returns a route's paths in the versions after v1.
 fn later(path: &str) -> Vec<&'static str> {
     let Some(rest) = path.strip_prefix("/v1/").filter(|_| ENDS_WITH_V1.iter().all(|(ends, _)| *ends != path)) else { return vec![] };
     (2..=NEWEST).map(|version| &*format!("/v{version}/{rest}").leak()).collect()
 }
 
 impl Route {
-    /// Its path in a version, if that has it. What has no version is in all of them.
+    /// Returns the route's path in `version`, if it exists there. Unversioned routes exist in all versions.
     pub fn path_in(&self, version: u8) -> Option<&'static str> {
         match version {
             1 => Some(self.path),
@@ -131,7 +132,7 @@ impl Route {
         }
     }
 
-    /// What takes its place, if it ends.
+    /// Returns the path that replaces this route, if it is deprecated.
     pub fn successor(&self) -> Option<&'static str> {
         ENDS_WITH_V1.iter().find(|(ends, _)| *ends == self.path).map(|(_, successor)| *successor)
     }
@@ -148,7 +149,7 @@ fn method(methods: &[HttpMethod]) -> Method {
     }
 }
 
-/// Whatever can be read, and replaced by a JSON body, can be changed in part.
+/// Generates a PATCH route for every path that has a GET and a PUT with a JSON body.
 fn patches(routes: &[Route]) -> Vec<Route> {
     let is_read = |path: &str| routes.iter().any(|route| route.method == Method::GET && route.path == path);
     let replaces = |route: &&Route| {
@@ -175,7 +176,7 @@ fn patches(routes: &[Route]) -> Vec<Route> {
     routes.iter().filter(replaces).filter(|route| is_read(route.path)).map(patch).collect()
 }
 
-/// Every operation of the API. Made once per process: paths are leaked.
+/// Returns every route of the API. The table is built once per process, because it leaks its paths.
 pub fn table() -> &'static [Route] {
     static TABLE: OnceLock<Vec<Route>> = OnceLock::new();
     TABLE.get_or_init(|| {
@@ -374,7 +375,7 @@ pub(crate) fn find(method: &Method, path: &str) -> Option<&'static Route> {
     table().iter().find(|route| route.method == *method && route.path == path)
 }
 
-/// Splits `…/{workload}:scale` into what the router matches and the verb.
+/// Splits `…/{workload}:scale` into the path that the router matches and the custom verb.
 pub(crate) fn split_verb(path: &str) -> (&str, Option<&str>) {
     match path.rsplit_once("}:") {
         Some((head, verb)) => (&path[..head.len() + 1], Some(verb)),
@@ -382,7 +383,7 @@ pub(crate) fn split_verb(path: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// The router over the whole table: one entry per path, in which verb and method choose the route.
+/// Builds the router. Each path has one entry, which selects the route by custom verb and method.
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in table() {
@@ -424,7 +425,7 @@ fn trace(request: &Request<Body>) -> Arc<Trace> {
     request.extensions().get::<Arc<Trace>>().expect("the gate puts a trace into every request").clone()
 }
 
-/// Chooses the route, checks its permission, runs its handler within its time.
+/// Selects the route, checks its permission and runs its handler under the time limit.
 async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<Body>) -> Result<Response, ApiError> {
     let trace = trace(&request);
     let params = request
@@ -446,7 +447,7 @@ async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<B
         trace.count(&shared, Who::User(admitted.principal.name().clone()))?;
     }
 
-    // Also where the answer to a retry would be the same without one: a malformed key is never passed over.
+    // Always reject a malformed key, even on routes where a retry would get the same response without one.
     if let Some(key) = request.headers().get(IDEMPOTENCY_KEY) {
         idempotency::checked(key)?;
     }
@@ -479,11 +480,11 @@ async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<B
     Ok(answer)
 }
 
-/// The routes of one path.
+/// The routes that share one path.
 struct Siblings {
-    /// Each with its verb: `scale`.
+    /// Each route with its custom verb, such as `scale`.
     routes: Vec<(Option<&'static str>, &'static Route)>,
-    /// Whether a verb may follow the last parameter; names hold no colon.
+    /// Whether a custom verb may follow the last parameter. Names never contain a colon.
     has_verbs: bool,
 }
 
@@ -494,7 +495,7 @@ impl Siblings {
         Siblings { routes, has_verbs }
     }
 
-    /// The one that is meant: by the verb, which is cut off the last parameter, and the method.
+    /// Selects the route by method and custom verb, and strips the verb from the last parameter.
     fn choose(&self, method: &Method, params: &mut [(String, String)]) -> Result<&'static Route, ApiError> {
         let verb = params.last_mut().filter(|_| self.has_verbs).and_then(|(_, value)| {
             let at = value.rfind(':')?;
@@ -504,7 +505,7 @@ impl Siblings {
         });
         let asked = verb.as_deref();
         let candidates = || self.routes.iter().filter(move |(of, _)| *of == asked).map(|(_, route)| *route);
-        // HEAD is GET without the body, which the gate drops.
+        // HEAD is served by the GET route; the middleware drops the body.
         let wanted = if method == Method::HEAD { &Method::GET } else { method };
         if let Some(route) = candidates().find(|route| route.method == *wanted) {
             return Ok(route);

@@ -1,6 +1,7 @@
-//! Connections: accept, TLS, HTTP/1.1 or HTTP/2, and an orderly end.
+//! Connection handling: accept, TLS, HTTP/1.1 or HTTP/2, and graceful shutdown.
 //!
-//! Root of this host may also come by a socket in the data directory (ADR 0108): HTTP/1.1 without TLS, by the same gate.
+//! The host's root user can also connect through a Unix socket in the data directory (ADR 0108). That socket serves
+//! HTTP/1.1 without TLS, through the same middleware.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -33,51 +34,53 @@ use super::{ApiConfig, ApiDeps, Shared, routes, v1};
 use crate::auth::Principal;
 use crate::rate_shares;
 
-/// Most connections at once. Further ones wait in the kernel's queue.
+/// Maximum number of open connections. Further ones wait in the kernel's accept queue.
 pub const CONNECTIONS_MAX: usize = 4096;
-/// Most of them from one address, of IPv6 from one /64; further ones are closed. A trusted proxy brings those of others and may have all.
-/// WebSockets have bounds of their own.
+/// Maximum number of connections from one address (for IPv6, one /64); further ones are closed. Trusted proxies are
+/// exempt, because they carry other clients' connections. WebSockets have their own limits.
 pub const CONNECTIONS_PER_ADDRESS: usize = CONNECTIONS_MAX / 4;
-/// A TLS handshake must be done by then.
+/// Time limit for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The head of a request must be there by then; an idle HTTP/1.1 connection is closed after it.
+/// Time limit for receiving a request's headers. Also the idle timeout of HTTP/1.1 connections.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of a request's head.
+/// Maximum size of a request's headers.
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
-/// Requests at once on one HTTP/2 connection.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 pub const H2_STREAMS_MAX: u32 = 64;
-/// An HTTP/2 peer that answers no ping for this long (twice) is gone.
+/// HTTP/2 ping interval and ping timeout. A dead peer is detected after twice this time.
 pub const H2_KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Bytes sent but not acknowledged for this long end a connection: a half-open one, or a reader that stalls.
+/// A connection is closed if sent data stays unacknowledged for this long, as with a half-open connection or a stalled
+/// reader.
 pub const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
-/// At shutdown, requests under way get this long.
+/// Time that in-flight requests get to finish at shutdown.
 pub const GRACE: Duration = Duration::from_secs(10);
-/// Pause after a failed accept (out of file descriptors), so that the loop does not spin.
+/// Delay after a failed accept (out of file descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections of root at once. They are not among the others: those may all be taken.
+/// Maximum number of connections on the root socket. They are counted separately, so that root can connect when all
+/// others are taken.
 const ROOT_CONNECTIONS_MAX: usize = 64;
-/// The socket for root of a server's host, in the server's data directory.
+/// File name of the root user's Unix socket in the server's data directory.
 pub const SOCKET_FILE: &str = "admin.sock";
 
-/// Where root of this host is served.
+/// The Unix socket that serves the host's root user.
 pub struct RootSocket {
     listener: UnixListener,
-    /// Who they are, under this server's name.
+    /// The principal for root, named after this server.
     root: Principal,
 }
 
 impl RootSocket {
-    /// Listens in the data directory of the server called `name`, which nobody else may enter.
+    /// Binds the socket in the private data directory of the server called `name`.
     ///
     /// # Errors
-    /// When the socket cannot be made there.
+    /// Fails if the socket cannot be created there.
     pub fn bind(data_dir: &Path, name: &str) -> io::Result<Self> {
         let path = data_dir.join(SOCKET_FILE);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {} // the one before is gone, or left this
+            _ => {} // there was no stale socket, or it has been removed
         }
-        // Through the descriptor: the path of a socket may have 107 bytes only.
+        // Bind through the directory's descriptor, because a socket path is limited to 107 bytes.
         let dir = File::open(data_dir)?;
         let listener = UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd()))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
@@ -106,7 +109,7 @@ impl Listener {
     }
 }
 
-/// Serves the API until `shutdown`; returns when every connection has ended (after [`GRACE`] at the latest).
+/// Serves the API until `shutdown`. Returns once every connection has ended, after [`GRACE`] at the latest.
 pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> io::Result<()> {
     let ApiConfig { listeners, root, tls, allowed_hosts, trusted_proxies, limits } = config;
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>()?;
@@ -133,7 +136,7 @@ pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken
     while let Some(ended) = loops.join_next().await {
         ended.map_err(io::Error::other)?;
     }
-    // Streams have left their connections; they say goodbye by themselves.
+    // Upgraded WebSockets are detached from their connections and send their own close frames.
     shared.streams.tasks.close();
     if tokio::time::timeout(GRACE, shared.streams.tasks.wait()).await.is_err() {
         tracing::warn!(streams = shared.streams.tasks.len(), "leaving streams that did not end by themselves");
@@ -141,7 +144,7 @@ pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken
     Ok(())
 }
 
-/// Runs what goes on beside the connections.
+/// Runs a background task under supervision.
 async fn keep<F: Future<Output = ()>>(
     name: &'static str,
     shared: Arc<Shared>,
@@ -152,7 +155,7 @@ async fn keep<F: Future<Output = ()>>(
     keep_up(name, &*clock, &end, || run(shared.clone(), end.clone())).await;
 }
 
-/// Tells other servers who asks much of this one, and hears what they are asked.
+/// Periodically reports this server's busiest clients and receives their usage on the other servers.
 async fn share_rates(shared: Arc<Shared>, shutdown: CancellationToken) {
     let clock = shared.deps.store.env.clock.clone();
     loop {
@@ -248,18 +251,19 @@ async fn connection(accepted: Accepted, shared: Arc<Shared>, router: Router, shu
             Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
         },
     };
-    // The protocol is what TLS agreed on; guessing it from the bytes would wait for them without a limit.
+    // Use the protocol negotiated by ALPN. Detecting it from the first bytes would wait for them without a timeout.
     let h2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
     talk(tls, h2, Peer::Network(peer.ip()), shared, router, shutdown).await;
 }
 
-/// The file's mode says the same, but modes can be changed. Whoever runs as us could read all we have anyway.
+/// Checks the peer's uid, in case the socket's file mode was changed. A process with the server's own uid could read
+/// all its data anyway.
 fn is_root_or_us(stream: &UnixStream) -> bool {
     let us = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == us)
 }
 
-/// Answers the requests of a connection until one side ends it.
+/// Serves a connection's requests until either side closes it.
 async fn talk(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     h2: bool,

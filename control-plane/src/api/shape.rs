@@ -1,7 +1,8 @@
-//! What every list can do beside its own parameters: `filter`, `order_by` and `fields`, and wait for a change.
+//! Options common to all lists: `filter`, `order_by`, `fields` and long polling.
 //!
-//! They are taken off the query before the list's handler reads it, and checked against the documentation of its items, so
-//! that a field that does not exist is refused everywhere alike. A list that is asked for none of them pays nothing.
+//! These parameters are removed from the query before the list's handler parses it. They are validated against the
+//! OpenAPI schema of the list's items, so every list rejects unknown fields in the same way. A request that uses none
+//! of them has no extra cost.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,27 +22,27 @@ use super::part::part;
 use super::problem::ApiError;
 use super::routes::{Patience, Route};
 
-/// Fields of `order_by` and of `fields`.
+/// Maximum number of fields in `order_by` and in `fields`.
 const ORDER_MAX: usize = 5;
 const FIELDS_MAX: usize = 50;
 
-/// How a list shall look. Empty: as its handler makes it.
+/// Filtering, sorting and projection options for a list. The default leaves the list as the handler produced it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Shape {
     filter: Option<Filter>,
     order: Vec<(Vec<String>, bool)>,
     fields: Vec<Vec<String>>,
-    /// Which items in which order, as was asked: part of what a page token belongs to.
+    /// The requested filter and order as text. Part of a page token's scope.
     scope: String,
-    /// What to wait for, where the list's handler does not do so by itself.
+    /// Long-poll parameters, for lists whose handler does not implement waiting itself.
     pub index: Option<u64>,
     pub wait: Option<Span>,
 }
 
 impl Shape {
-    /// Takes the parameters off a list's query.
+    /// Parses the list options and removes them from the URI's query.
     pub fn take(uri: &mut Uri, route: &Route) -> Result<Shape, ApiError> {
-        // Most requests ask for none of it, and need not know what the fields are.
+        // Most requests use no options, so avoid loading the item schema.
         let waits = route.patience == Patience::Plain;
         let shaped = |query: &str| ["filter=", "order_by=", "fields="].iter().any(|name| query.contains(name));
         let asked = |query: &str| shaped(query) || waits && ["index=", "wait="].iter().any(|name| query.contains(name));
@@ -125,12 +126,12 @@ impl Shape {
         self.filter.is_none() && self.order.is_empty() && self.fields.is_empty()
     }
 
-    /// The filter, if there is nothing else but perhaps that.
+    /// Returns the optional filter, or `None` if `order_by` or `fields` was given as well.
     pub fn only_filter(&self) -> Option<Option<&Filter>> {
         (self.order.is_empty() && self.fields.is_empty()).then_some(self.filter.as_ref())
     }
 
-    /// Whether `fields` names it.
+    /// Returns whether `fields` includes `field`.
     pub fn names(&self, field: &str) -> bool {
         self.fields.iter().any(|path| path.first().is_some_and(|first| first == field))
     }
@@ -143,13 +144,13 @@ impl Shape {
         &self.scope
     }
 
-    /// The fields that items are chosen and ordered by.
+    /// Returns the field paths used for filtering and sorting.
     pub fn chosen_by(&self) -> impl Iterator<Item = &[String]> {
         self.filter.iter().flat_map(Filter::fields).chain(self.order.iter().map(|(path, _)| &**path))
     }
 
-    /// One page of what is left of `rows`, in the order asked for. `seen` gives some fields of a row to the filter, `at` the value that a
-    /// path leads to, and only what is on the page is `shown`.
+    /// Filters and sorts `rows` and returns one page. `seen` extracts the fields that the filter needs, `at` extracts a
+    /// sort key, and `render` runs only for the rows on the page.
     pub fn cut<R, T: Serialize>(
         &self,
         size: usize,
@@ -191,7 +192,7 @@ impl Shape {
             if after.as_ref().is_some_and(|after| place <= *after) {
                 continue;
             }
-            // Only what may be on this page is held.
+            // Keep only rows that can still be on this page.
             if page.len() > size && page.last_key_value().is_some_and(|(last, _)| place > *last) {
                 continue;
             }
@@ -211,7 +212,7 @@ impl Shape {
         Ok(Cut { items, next, fitting })
     }
 
-    /// The place of an item, as written into a token.
+    /// Parses the cursor stored in a page token.
     fn place(&self, text: &str) -> Result<(Vec<Sorted>, String), ApiError> {
         let read: Option<(Vec<Leaf>, String)> = serde_json::from_str(text).ok();
         let (values, key) = read.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))?;
@@ -227,16 +228,16 @@ impl Shape {
     }
 }
 
-/// One page of a list that has a shape.
+/// One page of a filtered, sorted or projected list.
 pub(crate) struct Cut {
     pub items: Vec<Value>,
-    /// The place of its last item, if there is more.
+    /// Cursor of the last item, if there are more pages.
     pub next: Option<String>,
-    /// Items the filter let through, of those it looked at.
+    /// Number of scanned rows that matched the filter.
     pub fitting: u64,
 }
 
-/// Only what the paths lead to.
+/// Returns only the parts of `item` that `paths` select.
 fn masked(item: &Value, paths: &[&[String]]) -> Value {
     if paths.iter().any(|path| path.is_empty()) {
         return item.clone();
@@ -272,7 +273,7 @@ impl Sorted {
     }
 }
 
-/// A page as a handler made it, or as it was asked for.
+/// A page of typed items, or of JSON values if list options were applied.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Listed<T> {
@@ -281,7 +282,7 @@ pub(crate) enum Listed<T> {
 }
 
 impl<T: Serialize> Listed<T> {
-    /// What is on the page, to compare pages of different moments.
+    /// Serializes the page's contents, for comparing pages from different points in time.
     pub fn shown(&self) -> Result<Vec<u8>, ApiError> {
         let mut body = to_json(self)?;
         body.truncate(without_index(&body).len());
@@ -289,7 +290,8 @@ impl<T: Serialize> Listed<T> {
     }
 }
 
-/// A page without the index, which grows whatever happens, and what comes after it: they are not part of what is on the page.
+/// Strips the index and everything after it from a serialized page. The index grows with any change, so it is not part
+/// of the page's contents.
 pub(crate) fn without_index(body: &[u8]) -> &[u8] {
     const INDEX_KEY: &[u8] = b",\"index\":";
     let end = body.windows(INDEX_KEY.len()).rposition(|window| window == INDEX_KEY);
@@ -305,15 +307,15 @@ impl<T> Listed<T> {
     }
 }
 
-/// The fields that items of a list have, to look those up that somebody asks for.
+/// The schema of a list's items, for validating field paths in requests.
 pub(crate) struct Fields {
     item: Value,
-    /// All that it refers to, by name.
+    /// All referenced schemas, by name.
     schemas: BTreeMap<String, Value>,
 }
 
 impl Fields {
-    /// Those of a list, made when they are first asked for; `None` for what is no list.
+    /// Returns the route's item schema, building it on first use. `None` if the route is not a list.
     fn of(route: &Route) -> Option<&Self> {
         route.fields.get_or_init(|| Self::documented(route)).as_ref()
     }
@@ -322,7 +324,7 @@ impl Fields {
         let page = openapi::page_of(route).filter(|_| route.method == http::Method::GET)?;
         let mut schemas = Vec::new();
         (route.schemas)(&mut schemas);
-        // Each is there as often as others refer to it.
+        // Deduplicate: a schema appears once for every reference to it.
         let schemas: BTreeMap<_, _> = schemas.into_iter().collect();
         let value = |schema| serde_json::to_value(schema).expect("a schema holds strings and numbers only");
         let schemas: BTreeMap<String, Value> = schemas.into_iter().map(|(name, schema)| (name, value(schema))).collect();
@@ -330,13 +332,13 @@ impl Fields {
         Some(Fields { item, schemas })
     }
 
-    /// Whether a path of names leads to something in an item.
+    /// Returns whether items have a field at `path`.
     fn have(&self, path: &[String]) -> bool {
         self.leads(&self.item, path, 0)
     }
 
     fn leads(&self, schema: &Value, path: &[String], depth: usize) -> bool {
-        const DEPTH_MAX: usize = 32; // schemas may hold themselves
+        const DEPTH_MAX: usize = 32; // schemas can be recursive
         let [first, rest @ ..] = path else { return true };
         let referred = schema["$ref"].as_str().and_then(|reference| self.schemas.get(reference.strip_prefix(openapi::SCHEMAS)?));
         let schema = referred.unwrap_or(schema);

@@ -1,8 +1,8 @@
-//! Long polls: `?index=N&wait=30s` answers when what is asked for has changed since N.
+//! Long polling: `?index=N&wait=30s` responds once the requested resource has changed since index N.
 //!
-//! What is shown has no index of its own. Whether it changed between N and now is told by the window
-//! of events; whether it changes while we wait, by comparing what would be shown. A client that wants
-//! it exact sends `If-None-Match` with the ETag it has.
+//! A rendered view has no index of its own. Changes between N and now are detected from the retained events, and
+//! changes during the wait by comparing the rendered response. A client that needs exact detection sends its ETag in
+//! `If-None-Match`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,24 +24,24 @@ use super::places::Place;
 use super::problem::ApiError;
 use crate::store::Store;
 
-/// Longest wait of a long poll; a longer one asked for is cut down to it.
+/// Maximum duration of a long poll. Longer waits are capped.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Wait when an index is given without one.
+/// Wait duration if `index` is given without `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(30);
-/// Changes closer together than this are looked at once.
+/// Changes closer together than this are checked together.
 const COALESCE: Duration = Duration::from_millis(20);
-/// After a look at what a change made of an answer, so many times as long is waited: where much happens, who waits for something in a
-/// long list takes a quarter of a processor at most.
+/// After re-rendering a response, pause for this multiple of the rendering time. In a busy cluster, a long poll on a
+/// large list then uses at most a quarter of a CPU.
 const REST: u32 = 3;
 
-/// What a client asked to wait for.
+/// The parameters of a long poll.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
     pub index: Option<u64>,
     pub limit: Duration,
 }
 
-/// Reads `index` and `wait`; none if neither asks to wait.
+/// Parses `index` and `wait`. Returns `None` if the request is not a long poll.
 pub(crate) fn wanted(index: Option<u64>, wait: Option<Span>, headers: &HeaderMap) -> Result<Option<Wait>, ApiError> {
     let limit = wait.map_or(WAIT_DEFAULT, Span::as_duration).min(WAIT_MAX);
     match (index, wait) {
@@ -53,7 +53,7 @@ pub(crate) fn wanted(index: Option<u64>, wait: Option<Span>, headers: &HeaderMap
     }
 }
 
-/// The state to answer from, once what `render` shows of it has changed or the wait is over.
+/// Waits until the output of `render` changes or the wait expires, and returns the state to respond from.
 pub(crate) async fn changed(
     ctx: &Ctx,
     state: Arc<State>,
@@ -81,13 +81,14 @@ pub(crate) async fn changed(
     Ok(state)
 }
 
-/// A list whose handler does not wait by itself: it is asked again at each change, until its page is another one.
+/// Long-polls a list whose handler does not wait itself, by calling the handler after every state change until the page
+/// differs.
 pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
     let ask = |state: Option<Arc<State>>| (ctx.route.handler)(ctx.again(state));
     let tag = |response: &Response| response.headers().get(ETAG).cloned();
     let mut response = ask(None).await?;
     let index = response.headers().get(OPTIMUS_INDEX).and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
-    // What is no page goes on as it is.
+    // Responses that are not pages are returned as they are.
     let Some(mut seen) = index.filter(|_| tag(&response).is_some()) else { return Ok(response) };
     let known = match (ctx.if_none_match(), wait.index) {
         (Some(_), _) => response.status() == StatusCode::NOT_MODIFIED,
@@ -96,7 +97,7 @@ pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
             let then = ctx.store().steps(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
             match then {
                 Some(then) => tag(&ask(Some(then)).await?) == tag(&response),
-                None => false, // nobody knows any more
+                None => false, // the state at that index is no longer retained
             }
         }
         (None, None) => false,
@@ -116,12 +117,12 @@ pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// The changes of the state while a request waits for one.
+/// Yields new states while a request waits for a change.
 struct Changes {
     store: Store,
     applied: Receiver<u64>,
     deadline: Instant,
-    /// When the state was given out that is looked at.
+    /// Time at which the previous state was returned to the caller.
     given_at: Option<Instant>,
     shutdown: CancellationToken,
     revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -142,19 +143,20 @@ impl Changes {
         })
     }
 
-    /// The state once it is another than that of `index`; none when the wait is over.
+    /// Returns the state once its index differs from `index`, or `None` when the wait ends.
     async fn next(&mut self, index: u64) -> Result<Option<Arc<State>>, ApiError> {
         if let Some(given_at) = self.given_at {
             tokio::select! {
                 () = tokio::time::sleep_until(self.deadline.min(Instant::now() + REST * given_at.elapsed())) => {}
                 () = self.shutdown.cancelled() => return Ok(None),
-                // Also here: where there is a newer state each time, nothing is waited for below.
+                // Check revocation here too: if a newer state is always available, the `select!` below is never
+                // reached.
                 () = &mut self.revoked => return Err(no_longer()),
             }
         }
-        // There may be a newer state each time, and none of them what is waited for: the time counts, too.
+        // Check the deadline explicitly, because newer but irrelevant states may keep arriving.
         while Instant::now() < self.deadline {
-            // The receiver may have seen nothing yet: look first, then wait.
+            // The receiver may have missed an earlier change, so check the state before waiting.
             self.applied.mark_unchanged();
             let newest = self.store.state();
             if newest.index != index {
@@ -177,7 +179,7 @@ fn no_longer() -> ApiError {
     ApiError::unauthenticated("who you are, or what you may do, has changed while this waited", "ask again")
 }
 
-/// Whether an event after `index` is about it, or events that may have been have left the window.
+/// Returns whether a matching event occurred after `index`, or may have been evicted since.
 fn changed_since(state: &State, index: u64, about: impl Fn(&str) -> bool) -> bool {
     if index >= state.index {
         return false;
@@ -188,7 +190,7 @@ fn changed_since(state: &State, index: u64, about: impl Fn(&str) -> bool) -> boo
     state.events.range((index + 1, 0)..).any(|(_, event)| about(&event.subject))
 }
 
-/// Whether events after `index` may have left the window.
+/// Returns whether events after `index` may have been evicted.
 pub(crate) fn is_before_window(state: &State, index: u64) -> bool {
     if state.events.len() < optimus_core::state::EVENTS_KEPT {
         return false;
@@ -196,7 +198,7 @@ pub(crate) fn is_before_window(state: &State, index: u64) -> bool {
     state.events.get_min().is_some_and(|((first, n), _)| index.saturating_add(1) < *first || (index + 1 == *first && *n > 0))
 }
 
-/// Whether an event's subject is the workload or a copy of it (`shop/prod/web`, `shop/prod/web-0`).
+/// Returns whether an event's subject is the workload or one of its replicas (`shop/prod/web`, `shop/prod/web-0`).
 pub(crate) fn is_about(subject: &str, key: &WorkloadKey) -> bool {
     let key = key.to_string();
     let Some(rest) = subject.strip_prefix(key.as_str()) else { return false };

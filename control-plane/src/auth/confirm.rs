@@ -1,8 +1,8 @@
-//! How old a server's knowledge of who may do what can be.
+//! Bounds the age of the state that a server uses for authorization.
 //!
-//! Somebody whose role or session was ended is refused by every server within [`REVOKED_WITHIN`]: a server that could not make
-//! sure for so long that its state is the newest takes no credential from elsewhere. Its own host is still served: root by the
-//! socket in the data directory, and whoever has the admin token by loopback.
+//! Every server rejects a revoked role or session within [`REVOKED_WITHIN`]. A server that has not confirmed its state
+//! for that long rejects all remote credentials. It still serves its own host: root through the Unix socket, and the
+//! admin token over loopback.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,24 +10,24 @@ use std::time::Duration;
 use super::AuthError;
 use crate::store::Store;
 
-/// What is revoked is refused everywhere after this.
+/// Time within which a revocation takes effect on every server.
 pub const REVOKED_WITHIN: Duration = Duration::from_secs(5);
-/// From this age on a request makes sure first.
+/// A request reconfirms the state if the last confirmation is older than this.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
-/// How long it waits for that.
+/// Time limit for that confirmation.
 const ASK_FOR: Duration = Duration::from_secs(1);
-/// Pause suggested to those sent away.
+/// Retry delay suggested to rejected clients.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// When the state was last known to be the newest: the monotonic clock's milliseconds, and one; 0: never.
+/// The time at which the state was last confirmed as current: monotonic milliseconds plus one, or 0 for never.
 #[derive(Debug, Default)]
 pub struct Confirmed(AtomicU64);
 
 impl Confirmed {
-    /// Whether what the state says of people may be acted on.
+    /// Checks that the state is fresh enough for authorization decisions.
     ///
     /// # Errors
-    /// [`AuthError::Unconfirmed`].
+    /// [`AuthError::StaleState`] if it is not.
     pub async fn check(&self, store: &Store) -> Result<(), AuthError> {
         let clock = &store.env.clock;
         let asked_at = clock.monotonic();
@@ -39,7 +39,7 @@ impl Confirmed {
             return Ok(());
         }
         if let Ok(Ok(())) = tokio::time::timeout(ASK_FOR, store.confirm()).await {
-            // As of the question: what was revoked while the answer was on its way may not be in it.
+            // Record the start time, because revocations made while the reply was in flight may be missing.
             self.0.fetch_max(asked_at.as_millis() as u64 + 1, Ordering::Relaxed);
             return Ok(());
         }

@@ -1,7 +1,7 @@
-//! Tokens by which copies prove to others who they are.
+//! Workload identity tokens, which replicas use to authenticate to other systems.
 //!
-//! They are signed with ES256, which Vault, Kubernetes and the clouds of Amazon and Google take, and by keys of their own: nothing
-//! that these sign opens anything here. A new key is published for a day before it signs, since others keep what they have read.
+//! The tokens are signed with ES256, which Vault, Kubernetes, AWS and Google Cloud accept. They have dedicated keys, so
+//! they grant no access to this API. A new key is published for a day before it signs, because verifiers cache keys.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,12 +18,13 @@ use super::signing::{SIGNING_FOR, TRIES};
 use crate::identity::TokenBox;
 use crate::store::Store;
 
-/// How long a copy's token is good. Others must be able to start when no server can be reached for a while.
+/// Lifetime of a workload identity token. Other replicas must be able to start while no server is reachable for some
+/// time.
 pub const TTL: Span = Span::secs(3600);
-/// A key signs when it has been published for so long, if there is another until then.
+/// A key starts signing after it has been published for this long, unless there is no other key.
 const PUBLISHED_FOR: Span = Span::secs(24 * 3600);
 
-/// A copy, as its token tells of it.
+/// The replica that a token identifies.
 #[derive(Debug, Clone, Serialize)]
 pub struct Subject {
     #[serde(skip)]
@@ -49,12 +50,12 @@ struct Claims<'a> {
     of: &'a Subject,
 }
 
-/// Who signs, as others know this cluster.
+/// Returns the token issuer: the configured URL, or a name derived from the cluster id.
 pub fn issuer(access: &Access, cluster: ClusterId) -> String {
     access.issuer.clone().unwrap_or_else(|| format!("optimus:{cluster}"))
 }
 
-/// A key that signs.
+/// Signs workload identity tokens.
 pub struct Signer {
     pub id: String,
     pub issuer: String,
@@ -73,7 +74,7 @@ impl Signer {
         Some(Signer { id: key.id.clone(), issuer, pair, random })
     }
 
-    /// A token for `audience` alone: one for two could be used by one of them with the other.
+    /// Issues a token for a single audience. With two audiences, one could replay the token to the other.
     pub fn vouch(&self, copy: &Subject, audience: &str, begins: Timestamp) -> Option<String> {
         let begins = begins.0 / 1000;
         let header = serde_json::json!({ "alg": "ES256", "typ": "JWT", "kid": self.id });
@@ -85,7 +86,7 @@ impl Signer {
     }
 }
 
-/// The key that signs now; none if another is due to be made.
+/// Returns the current signer, or `None` if a new key is due.
 pub fn present(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
     let keys = &state.access.vouching;
     keys.last().filter(|newest| now.since(newest.created_at) < SIGNING_FOR)?;
@@ -93,7 +94,7 @@ pub fn present(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<S
     Signer::new(key, &tokens.open_seed(key)?, issuer(&state.access, state.cluster.as_ref()?.id))
 }
 
-/// [`present`], with a new key if one is due. That needs a leader.
+/// Like [`current_signer`], but creates a new key if one is due. That requires a leader.
 pub async fn signer(tokens: &dyn TokenBox, store: &Store) -> Result<Signer, LoginError> {
     for _ in 0..TRIES {
         let state = store.read().await?;

@@ -1,7 +1,8 @@
-//! Credentials that are looked up: API keys, refresh tokens and the cookies of users.
+//! Opaque credentials that are looked up in the state: API keys, refresh tokens and user session cookies.
 //!
-//! `opt_key_ID_SECRET_CRC`, all hex: an id to look it up by, 32 random bytes, and the CRC-32 of the text before it. The prefix
-//! lets scanners find a leaked one; the checksum tells a typo from a wrong key without a look at anything.
+//! The format is `opt_key_ID_SECRET_CRC`, in hex: a lookup id, 32 random bytes, and the CRC-32 of the preceding text.
+//! The prefix lets secret scanners find leaked keys. The checksum distinguishes a typo from a wrong key without any
+//! lookup.
 
 use optimus_common::env::Entropy;
 use sha2::{Digest, Sha256};
@@ -9,12 +10,12 @@ use subtle::ConstantTimeEq;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// What a credential is for. One kind is never taken for another.
+/// The purpose of a credential. One kind is never accepted as another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Key,
     Refresh,
-    /// The cookie of a browser.
+    /// A browser's session cookie.
     Session,
 }
 
@@ -29,10 +30,10 @@ impl Kind {
 }
 
 const SECRET_BYTES: usize = 32;
-/// Of them: what all refresh tokens of one session begin with.
+/// Length of the secret's prefix that all refresh tokens of one session share.
 const FAMILY_BYTES: usize = 16;
 
-/// A credential in the clear. Wiped when dropped, never printed.
+/// A plaintext credential. The secret is zeroized on drop and never printed.
 #[derive(Clone)]
 pub struct Credential {
     pub id: Uuid,
@@ -52,7 +53,7 @@ impl Credential {
         Credential { id, secret }
     }
 
-    /// The text of a credential of this kind, if it is whole.
+    /// Parses a credential of the given kind and verifies its checksum.
     pub fn parse(kind: Kind, text: &str) -> Option<Self> {
         let (said, checksum) = text.rsplit_once('_')?;
         if !is_hex(checksum, 8) || u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(said.as_bytes()) {
@@ -70,7 +71,7 @@ impl Credential {
     }
 
     pub fn expose(&self, kind: Kind) -> Zeroizing<String> {
-        let mut text = Zeroizing::new(String::with_capacity(128)); // never grows: no copy is left behind
+        let mut text = Zeroizing::new(String::with_capacity(128)); // never reallocates, so no copy is left in memory
         text.push_str(kind.prefix());
         text.push_str(&self.id.simple().to_string());
         text.push('_');
@@ -82,7 +83,7 @@ impl Credential {
         text
     }
 
-    /// All that is ever stored of it. High entropy needs no slow hash.
+    /// Returns the hash of the secret, which is all that is stored. A high-entropy secret needs no slow hash.
     pub fn hash(&self) -> Vec<u8> {
         Sha256::digest(self.secret.as_slice()).to_vec()
     }
@@ -92,12 +93,12 @@ impl Credential {
         self.hash().ct_eq(hash).into()
     }
 
-    /// That of the part which stays the same in all refresh tokens of a session.
+    /// Returns the hash of the prefix that all refresh tokens of a session share.
     pub fn family_hash(&self) -> Vec<u8> {
         Sha256::digest(&self.secret[..FAMILY_BYTES]).to_vec()
     }
 
-    /// The refresh token that takes the place of this one.
+    /// Returns the refresh token that replaces this one.
     pub fn next(&self, fresh: [u8; SECRET_BYTES]) -> Self {
         let mut next = self.clone();
         next.secret[FAMILY_BYTES..].copy_from_slice(&fresh[FAMILY_BYTES..]);

@@ -1,8 +1,8 @@
-//! Access tokens: JSON Web Tokens signed with Ed25519, good for ten minutes.
+//! Access tokens: JSON Web Tokens signed with Ed25519 and valid for ten minutes.
 //!
-//! One shape is read and nothing else: three parts, a header of exactly `alg`, `typ` and `kid`, and the claims below, each there
-//! once. The algorithm is ours and not the token's to choose, and a key is found by its name among those the cluster has, so
-//! there is no `none`, no public key taken for a shared secret, and no key that a token brings along.
+//! Only one format is accepted: three parts, a header with exactly `alg`, `typ` and `kid`, and each of the claims below
+//! exactly once. The algorithm is fixed, and the key is looked up by id among the cluster's keys. This rules out `alg:
+//! none`, a public key used as an HMAC secret, and keys embedded in the token.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,18 +11,18 @@ use optimus_core::state::access::SigningKey;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
-/// How long a token is good.
+/// Lifetime of an access token.
 pub const TOKEN_TTL: Span = Span::secs(10 * 60);
-/// How far the clocks of two servers may differ.
+/// Tolerated clock skew between servers.
 pub const SKEW: Span = Span::secs(30);
-/// Longest token read.
+/// Maximum length of a token.
 const TOKEN_MAX: usize = 2048;
 const ALGORITHM: &str = "EdDSA";
-/// An access token (RFC 9068), not an identity token of somebody else.
+/// The `typ` of an access token (RFC 9068), which distinguishes it from an identity token.
 const TYPE: &str = "at+jwt";
-/// The only audience there is.
+/// The only accepted audience.
 const AUDIENCE: &str = "optimus";
-/// The end of the audit log at some moment.
+/// The `typ` of a signed audit log head.
 const HEAD_TYPE: &str = "audit-head+jwt";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ struct Header {
     kid: String,
 }
 
-/// What a token says. All of it is required; seconds since 1970.
+/// The claims of an access token. All are required; times are seconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Claims {
@@ -47,11 +47,11 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Not before its time and not after it.
+    /// Returns whether the token is within its validity period.
     pub fn is_good_at(&self, now: Timestamp) -> bool {
         let (now, skew) = (now.0 / 1000, SKEW.0 / 1000);
         let begun = self.nbf <= now + skew && self.iat <= now + skew;
-        // Also one that claims to be good for longer than any we make.
+        // Also reject a lifetime longer than that of any token we issue.
         begun && now < self.exp && self.exp <= now + skew + TOKEN_TTL.0 / 1000
     }
 }
@@ -60,25 +60,25 @@ fn issuer(cluster: ClusterId) -> String {
     format!("optimus:{cluster}")
 }
 
-/// The end of the audit log: whoever kept one can tell whether another copy of the log says the same.
+/// The head of the audit log. A saved head shows whether another copy of the log is identical up to that point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditHead {
     iss: String,
-    /// Number and hash (in hex) of the newest row.
+    /// Number and hex-encoded hash of the newest entry.
     pub number: u64,
     pub hash: String,
     iat: u64,
 }
 
-/// A key that signs.
+/// Signs access tokens and audit log heads.
 pub struct Signer {
     pub id: String,
     pair: Ed25519KeyPair,
 }
 
 impl Signer {
-    /// The key of a seed of 32 bytes; the same each time.
+    /// Derives the key deterministically from a 32-byte seed.
     pub fn new(seed: &[u8]) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).ok()?;
         let hash = blake3::hash(pair.public_key().as_ref());
@@ -89,7 +89,7 @@ impl Signer {
         self.pair.public_key().as_ref()
     }
 
-    /// A token and when it ends.
+    /// Issues an access token and returns it with its expiry time.
     pub fn sign(&self, cluster: ClusterId, user: &UserName, session: SessionId, now: Timestamp) -> (String, Timestamp) {
         let (begins, ends) = (now.0 / 1000, (now + TOKEN_TTL).0 / 1000);
         let claims =
@@ -117,18 +117,19 @@ fn decode<T: for<'de> Deserialize<'de>>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// Whether a text could be a token at all.
+/// Returns whether the text has the shape of a JWT.
 pub fn looks_like(text: &str) -> bool {
     text.len() <= TOKEN_MAX && text.bytes().filter(|b| *b == b'.').count() == 2
 }
 
-/// What a token says, if one of `keys` signed it for this cluster and it is good now; and the name of that key.
+/// Verifies that one of `keys` signed the token for this cluster and that it is currently valid. Returns the claims and
+/// the key id.
 pub fn verify(token: &str, keys: &[std::sync::Arc<SigningKey>], cluster: ClusterId, now: Timestamp) -> Option<(Claims, String)> {
     let (claims, key): (Claims, _) = opened(token, TYPE, |id| keys.iter().find(|key| key.id == id).map(|key| key.public.clone()))?;
     (claims.iss == issuer(cluster) && claims.aud == AUDIENCE && claims.is_good_at(now)).then_some((claims, key))
 }
 
-/// What the end of an audit log says, if one of the keys of a JSON Web Key Set signed it, whenever that was.
+/// Verifies a signed audit log head against a JSON Web Key Set, regardless of its age.
 pub fn verify_head(text: &str, keys: &serde_json::Value) -> Option<AuditHead> {
     let public = |id: &str| {
         let key = keys["keys"].as_array()?.iter().find(|key| key["kid"] == id && key["crv"] == "Ed25519")?;
@@ -137,7 +138,7 @@ pub fn verify_head(text: &str, keys: &serde_json::Value) -> Option<AuditHead> {
     opened(text, HEAD_TYPE, public).map(|(head, _)| head)
 }
 
-/// What is signed, if the key of that name signed it as this kind of thing.
+/// Verifies a token's type and signature, and returns its claims and key id.
 fn opened<T: for<'de> Deserialize<'de>>(token: &str, kind: &str, key: impl FnOnce(&str) -> Option<Vec<u8>>) -> Option<(T, String)> {
     if !looks_like(token) {
         return None;
@@ -232,7 +233,7 @@ mod tests {
         ] {
             assert!(!ask(&header, &claims().to_string()), "{header}");
         }
-        // No signature, and one by a secret that everybody knows: the public key.
+        // Try no signature, and an HMAC that uses the public key as its secret.
         let signed = |header: &str| format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims().to_string()));
         let mac = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public()), signed(&good).as_bytes());
         for signature in [String::new(), "AAAA".into(), URL_SAFE_NO_PAD.encode(mac)] {

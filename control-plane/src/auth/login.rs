@@ -1,10 +1,10 @@
-//! Logging in as a user: once, with a password, an identity provider's word or somebody who lets a program in; and with a
-//! refresh token, every ten minutes.
+//! User logins. The initial login uses a password, an identity provider or an approved device login. After that, a
+//! refresh token is exchanged every ten minutes.
 //!
 //! ```text
 //! name, password ──▶ session ──▶ access token, 10 minutes
-//!                       ▲        refresh token, good once ──┐
-//!                       └───────────────────────────────────┘   one that comes twice ends the session
+//!                       ▲        refresh token, single use ─┐
+//!                       └───────────────────────────────────┘   reusing one ends the session
 //! ```
 
 use optimus_common::{SessionId, Span, Timestamp, UserName};
@@ -19,16 +19,17 @@ use super::password::{BadPassword, Busy, Typed, check_new};
 use super::{Attempt, Auth, AuthError, copies, held, network, signing};
 use crate::store::{ProposeError, Store};
 
-/// How long a browser's session lasts, used or not.
+/// Lifetime of a browser session, regardless of activity.
 pub const BROWSER_TTL: Span = Span::secs(12 * 3600);
-/// How long a session of a program may lie unused.
+/// Idle timeout of a program's session.
 pub const SESSION_TTL: Span = Span::secs(30 * 24 * 3600);
-/// How long a session lasts of a program that an identity provider vouches for: it comes with a new token for the next one.
+/// Lifetime of a session for a program authenticated by an identity provider. The program uses a new identity token for
+/// its next session.
 pub const PROGRAM_TTL: Span = Span::secs(3600);
-/// Longest account name that is remembered with its wrong passwords.
+/// Maximum length of an account name in the failed-password throttle.
 const ACCOUNT_MAX: usize = 128;
 
-/// Why a log-in did not come about.
+/// The reason a login failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
     #[error("the name or the password is wrong")]
@@ -59,28 +60,28 @@ impl From<Busy> for LoginError {
     }
 }
 
-/// A session that was opened; the credential goes to whoever logged in and nowhere else.
+/// A newly opened session. The credential is sent only to the client that logged in.
 pub struct Opened {
     pub session: SessionId,
     pub credential: Zeroizing<String>,
     pub expires_at: Timestamp,
 }
 
-/// Bytes of a program's secret that its hash has. People pass the hash on, so it is no longer than it must be.
+/// Length of a device secret's hash. Users copy the hash by hand, so it is kept short.
 const ADMISSION_BYTES: usize = 16;
 
-/// What somebody lets in who lets in the program that holds this secret.
+/// Returns the hash of a device secret. A user approves this hash to log the program in.
 pub fn admission_hash(secret: &str) -> Vec<u8> {
     Sha256::digest(secret.as_bytes())[..ADMISSION_BYTES].to_vec()
 }
 
-/// The hash as people pass it on, in hex.
+/// Parses the hex form of a device secret's hash, as users pass it on.
 pub fn parse_admission(code: &str) -> Option<Vec<u8>> {
     let digits = code.len() == 2 * ADMISSION_BYTES && code.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     digits.then(|| (0..code.len()).step_by(2).filter_map(|at| u8::from_str_radix(&code[at..at + 2], 16).ok()).collect())
 }
 
-/// What a program works with.
+/// A program's access token and refresh token.
 pub struct Tokens {
     pub access: String,
     pub access_expires_at: Timestamp,
@@ -89,10 +90,10 @@ pub struct Tokens {
 }
 
 impl Auth {
-    /// The user whose password it is.
+    /// Verifies a password and returns its user.
     ///
-    /// Wrong ones are slowed down by account and address together: guessing from one address keeps nobody out who comes from
-    /// another. It takes as long for a user that does not exist.
+    /// Failures are throttled per account and address together, so guessing from one address does not lock out other
+    /// addresses. The check takes equally long for a user that does not exist.
     pub async fn check_password(&self, store: &Store, user: &str, typed: Typed, attempt: Attempt<'_>) -> Result<UserName, LoginError> {
         let place = network(attempt.address);
         let account = (user.chars().take(ACCOUNT_MAX).collect::<String>(), place);
@@ -111,13 +112,14 @@ impl Auth {
         name.ok_or(LoginError::Wrong)
     }
 
-    /// What is stored of a new password.
+    /// Validates a new password and returns the hash to store.
     pub async fn new_password(&self, store: &Store, typed: Typed) -> Result<PasswordHash, LoginError> {
         check_new(&typed)?;
         Ok(self.passwords.hash(typed, &*store.env.entropy).await?)
     }
 
-    /// A log-in that counts against its address until it has succeeded: at each try somebody else is asked.
+    /// Runs a login that counts as a failure for its address until it succeeds. Used where every attempt calls an
+    /// external service.
     pub async fn counted<T, E: From<AuthError>>(&self, attempt: Attempt<'_>, log_in: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let place = network(attempt.address);
         held(&self.failures).take(place, attempt.now).map_err(|retry_after| AuthError::Throttled { retry_after })?;
@@ -128,8 +130,8 @@ impl Auth {
         outcome
     }
 
-    /// Takes in whom an identity provider vouches for, with their groups. The name stays theirs, whatever they are called there
-    /// later.
+    /// Creates or updates the user for a verified identity, including its groups. The user keeps its name even if it
+    /// later changes at the provider.
     pub async fn take_in(&self, store: &Store, vouched: Vouched) -> Result<UserName, LoginError> {
         let Vouched { issuer, subject, name, groups } = vouched;
         let state = store.read().await?;
@@ -140,18 +142,18 @@ impl Auth {
         Ok(name)
     }
 
-    /// The user who has let in the program that holds `secret`.
+    /// Returns the user who approved the device login for `secret`.
     ///
-    /// As far as this server knows: programs ask each second until somebody has, and strangers could, too. That costs the
-    /// leader nothing, and what counts is decided where the session is opened.
+    /// Reads only local state, because programs poll every second and unauthenticated clients could too. This puts no
+    /// load on the leader. The authoritative check happens when the session is opened.
     pub fn admitted_by(&self, store: &Store, secret: &str) -> Result<UserName, LoginError> {
         let state = store.state();
         let admission = state.access.admissions.get(&admission_hash(secret));
         admission.map(|admission| admission.user.clone()).ok_or(LoginError::NotAdmitted)
     }
 
-    /// Opens a session: a browser's, with a cookie, or a program's, with a refresh token. That of a program which was let in
-    /// uses up its secret. With a `ttl` it ends then, used or not.
+    /// Opens a browser session with a cookie, or a program session with a refresh token. A device login consumes its
+    /// secret. With `ttl`, the session ends at that time regardless of activity.
     pub async fn open_session(
         &self,
         store: &Store,
@@ -183,20 +185,20 @@ impl Auth {
             None => AccessChange::OpenSession { id: SessionId(id), session },
         };
         done(store.propose(Command::Access(change)).await?)?;
-        // As long as the state says: of those whom a provider vouches for it is less.
+        // Use the stored expiry time, which is shorter for users from an identity provider.
         let expires_at = store.read().await?.access.sessions.get(&SessionId(id)).map_or(expires_at, |session| session.expires_at);
         let kind = if browser { Kind::Session } else { Kind::Refresh };
         Ok(Opened { session: SessionId(id), credential: credential.expose(kind), expires_at })
     }
 
-    /// Tokens for a session that was just opened.
+    /// Issues the tokens for a newly opened session.
     pub async fn first_tokens(&self, store: &Store, user: &UserName, opened: Opened) -> Result<Tokens, LoginError> {
         let (signer, cluster) = signing::signer(&*self.tokens, store).await?;
         let (access, access_expires_at) = signer.sign(cluster, user, opened.session, store.env.clock.now());
         Ok(Tokens { access, access_expires_at, refresh: opened.credential, refresh_expires_at: opened.expires_at })
     }
 
-    /// New tokens for a refresh token, which is used up by it.
+    /// Exchanges a refresh token for new tokens. The old refresh token is consumed.
     pub async fn refresh(&self, store: &Store, text: &str, attempt: Attempt<'_>) -> Result<(UserName, Tokens), LoginError> {
         let wrong = || match self.wrong(attempt) {
             AuthError::Invalid => LoginError::Over,
@@ -204,7 +206,7 @@ impl Auth {
         };
         let given = Credential::parse(Kind::Refresh, text).ok_or_else(wrong)?;
         let id = SessionId(given.id);
-        // Anybody can make one up, and must not write to the log with it.
+        // Anyone can forge a well-formed token, so check it before writing to the Raft log.
         let known = |state: &State| state.access.sessions.get(&id).is_some_and(|row| row.family_hash == given.family_hash());
         if !known(&store.state()) && !known(&*store.read().await?) {
             return Err(wrong());
@@ -213,7 +215,7 @@ impl Auth {
         let expires_at = attempt.at + SESSION_TTL;
         let change = AccessChange::Refresh { id, family: given.family_hash(), presented: given.hash(), next: next.hash(), expires_at };
         done(store.propose(Command::Access(change)).await?)?;
-        // Whether it was taken is in the session.
+        // The stored session shows whether the refresh was accepted.
         let state = store.read().await?;
         let session = state.access.sessions.get(&id).filter(|session| session.secret_hash == next.hash());
         let session = session.filter(|s| state.access.users.get(&s.user).is_some_and(|row| !row.disabled)).ok_or_else(wrong)?;
@@ -221,7 +223,7 @@ impl Auth {
         Ok((session.user.clone(), self.first_tokens(store, &session.user, opened).await?))
     }
 
-    /// A command that puts another signing key in the place of all there are.
+    /// Returns a change that replaces all signing keys with new ones.
     pub fn other_signing_key(&self, store: &Store) -> Result<AccessChange, LoginError> {
         let key = signing::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
         let vouching = copies::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;

@@ -1,19 +1,20 @@
-//! Who may do what.
+//! Authentication and authorization.
 //!
-//! One question, asked in one place: [`Auth::identify`] turns the headers of a request into a [`Principal`], or refuses. The
-//! API asks it for every route before any of the route's code runs, and then the principal whether it may.
+//! [`Auth::authenticate`] is the single entry point: it turns a request's headers into a [`Principal`], or rejects
+//! them. The API calls it for every route before the handler runs, and then checks the principal's permissions.
 //!
 //! ```text
-//! optimus_admin_…   the admin token of the cluster's servers: everything
-//! header.claims.sig an access token: ten minutes, of a session in the state         (jwt, login)
-//! opt_key_…         an API key: its user, and no more than it is limited to         (credential)
-//! cookie            a session of the admin token (session), or of a user            (login)
+//! optimus_admin_…   the admin token of the cluster's servers: full access
+//! header.claims.sig an access token: valid for ten minutes, tied to a stored session  (jwt, login)
+//! opt_key_…         an API key: acts as its user, within the key's own limits         (credential)
+//! cookie            a session of the admin token (session), or of a user              (login)
 //! ```
-//! A user's session begins with a password, with the word of an identity provider ([`oidc`]), or, for a program without a
-//! browser, with somebody who lets it in. Root on a server's host needs no credential: it may open the socket there.
+//! A user's session starts with a password, with an identity provider ([`oidc`]), or, for a program without a browser,
+//! with a user's approval of a device login. Root on a server's host needs no credential, because it can open the Unix
+//! socket there.
 //!
-//! Sessions, keys and roles are looked up in the replicated state at each request, so what is revoked ends at once wherever
-//! that state has come; [`confirm`] sees to it that it is not older than five seconds.
+//! Sessions, keys and roles are looked up in the replicated state on every request, so a revocation takes effect as
+//! soon as it reaches a server. [`state_freshness`] ensures that this state is at most five seconds old.
 
 pub mod confirm;
 pub mod copies;
@@ -54,39 +55,40 @@ use session::Sessions;
 use throttle::{Throttle, network};
 use token::TokenHash;
 
-/// Name of the administrator's token's file in a server's data directory.
+/// File name of the admin token in a server's data directory.
 pub const TOKEN_FILE: &str = "admin.token";
-/// Access tokens whose signature was found good, and users whose roles were looked up, remembered at most. Full: all forgotten.
+/// Capacity of the caches of verified access tokens and of users' grants. A full cache is cleared.
 const REMEMBERED_MAX: usize = 4096;
-/// That a key or a session was used is noted to the hour.
+/// Granularity of the last-used time of keys and sessions.
 const USED_EVERY: Span = Span::secs(3600);
-/// And told at most this often by each server.
+/// Minimum interval between one server's last-used updates.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
-/// Keys and sessions told of at once.
+/// Maximum number of keys, and of sessions, in one last-used update.
 const TOLD_MAX: usize = 1000;
 
-/// Who sent a request, and what they may do. Its name goes into logs; it holds nothing secret.
+/// The authenticated sender of a request and its permissions. The name appears in logs and contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal {
     name: Arc<str>,
     who: Who,
     grants: Arc<Grants>,
-    /// What the key they came with is limited to.
+    /// The API key used, which may restrict the user's permissions.
     key: Option<Arc<ApiKey>>,
 }
 
+/// The kind of caller behind a [`Principal`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Who {
-    /// Nobody in particular: a public route.
+    /// An unauthenticated caller of a public route.
     Anonymous,
     /// The holder of a server's admin token.
     AdminToken,
-    /// Root on this server's host, by the socket in its data directory.
+    /// Root on this server's host, connected through the Unix socket in the data directory.
     Root,
     User(UserName, By),
 }
 
-/// What a user came with.
+/// The credential that a user authenticated with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum By {
     Session(SessionId),
@@ -111,7 +113,7 @@ impl Principal {
         Principal { name: "admin".into(), who: Who::AdminToken, grants: Arc::default(), key: None }
     }
 
-    /// Root on the host of the server with this name.
+    /// Creates the principal for root on the named server's host.
     pub fn root(server: &str) -> Self {
         Principal { name: format!("root@{server}").into(), who: Who::Root, grants: Arc::default(), key: None }
     }
@@ -120,7 +122,7 @@ impl Principal {
         Principal { name: format!("user:{name}").into(), who: Who::User(name, by), grants, key }
     }
 
-    /// Unique: of a user it begins with `user:`.
+    /// Returns the principal's unique name. A user's name starts with `user:`.
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
@@ -129,7 +131,8 @@ impl Principal {
         self.who == Who::Anonymous
     }
 
-    /// Whether they may do everything because of what they hold on a server's host, not because of a role.
+    /// Returns whether the principal has full access through control of a server's host (admin token or root), as
+    /// opposed to a role.
     pub fn holds_the_host(&self) -> bool {
         matches!(self.who, Who::AdminToken | Who::Root)
     }
@@ -149,12 +152,12 @@ impl Principal {
         &self.grants
     }
 
-    /// The limits of the key they came with.
+    /// Returns the API key used, with its restrictions.
     pub fn key(&self) -> Option<&ApiKey> {
         self.key.as_deref()
     }
 
-    /// Whether they may do something in a place. The one question behind every route, list and stream.
+    /// Returns whether the principal has a permission in a scope. Every route, list and stream relies on this check.
     pub fn may(&self, permission: Permission, at: &Scope) -> bool {
         match (&self.who, permission) {
             (_, Permission::Public) | (Who::AdminToken | Who::Root, _) => true,
@@ -166,27 +169,27 @@ impl Principal {
         }
     }
 
-    /// Whether they may do it in at least one place, so that a list of such places is theirs to ask for.
+    /// Returns whether the principal has a permission in at least one scope, and may therefore request a filtered list.
     pub fn may_somewhere(&self, permission: Permission) -> bool {
         match (&self.who, &self.key) {
             (Who::User(..), None) => permission == Permission::Own || self.grants.anywhere(permission),
             (Who::User(..), Some(key)) => {
                 let places = self.grants.0.iter().filter(|grant| grant.may.contains(permission)).map(|grant| &grant.binding.scope);
-                // Where two places overlap, one is within the other.
+                // If two scopes overlap, one contains the other, so testing each scope is enough.
                 places.chain(&key.places).any(|place| self.may(permission, place))
             }
             _ => self.may(permission, &Scope::Everything),
         }
     }
 
-    /// Whether they may look at an environment.
+    /// Returns whether the principal may view an environment.
     pub fn sees(&self, project: &Name, environment: &Name) -> bool {
-        // Most may see everything; that needs no names to be put together.
+        // Fast path: most principals can see everything, which needs no scope to be built.
         let everything = self.key.is_none() && self.may(Permission::View, &Scope::Everything);
         everything || self.may(Permission::View, &Scope::Environment(project.clone(), environment.clone()))
     }
 
-    /// Whether they may know that a place is there, so that a refusal may say more than that it is not.
+    /// Returns whether the principal may know that a scope exists. If not, a denial must look like "not found".
     pub fn knows(&self, at: &Scope) -> bool {
         match self.who {
             Who::AdminToken | Who::Root => true,
@@ -204,7 +207,7 @@ fn allows(key: &ApiKey, permission: Permission, at: &Scope) -> bool {
         && (key.places.is_empty() || key.places.iter().any(|place| place.covers(at)))
 }
 
-/// Why a request was turned away.
+/// The reason a request failed authentication or authorization.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     #[error("the request carries no credential")]
@@ -215,35 +218,35 @@ pub enum AuthError {
     Forbidden(Permission),
     #[error("`{0}` is not allowed with this credential in {1}")]
     ForbiddenIn(Permission, Scope),
-    /// It may have been taken away from where it belongs.
+    /// The API key was used from outside its allowed networks, and may have been stolen.
     #[error("this API key is not taken from {0}")]
     Elsewhere(IpAddr),
-    /// Whether there is one is not theirs to know.
+    /// The principal may not know whether this scope exists.
     #[error("there is no {0}, or you may not know of it")]
     Hidden(Scope),
     #[error("a change with a browser's session must come from a page of this server")]
     ForeignPage,
-    /// Too many wrong credentials from one address. A right one is still taken.
+    /// Too many wrong credentials came from one address. A correct one is still accepted.
     #[error("too many wrong credentials from this address")]
     Throttled { retry_after: Duration },
-    /// A role or a session may have ended without this server's knowing.
+    /// This server's state may be stale, so a role or session may have been revoked without its knowledge.
     #[error("this server has not heard of the leader for too long to know who may do what; only its own host is served")]
     Unconfirmed { retry_after: Duration },
 }
 
-/// A request, as far as access goes.
+/// The parts of a request that matter for authentication.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
     pub method: &'a Method,
     pub headers: &'a HeaderMap,
     pub address: IpAddr,
-    /// Monotonic.
+    /// Monotonic time.
     pub now: Duration,
-    /// By the wall clock, which sessions end by.
+    /// Wall-clock time, used for session expiry.
     pub at: Timestamp,
 }
 
-/// What a request came with, before it is looked at.
+/// The unverified credential of a request.
 enum Given<'a> {
     Bearer(&'a str),
     Cookie(&'a str),
@@ -256,30 +259,30 @@ impl<'a> Given<'a> {
         match (given.next(), given.next()) {
             (None, _) => session::cookie(headers).map(Given::Cookie),
             (Some(value), None) => Some(value.to_str().ok().and_then(bearer).map_or(Given::Unreadable, Given::Bearer)),
-            (Some(_), Some(_)) => Some(Given::Unreadable), // two credentials: which one would count is anybody's guess
+            (Some(_), Some(_)) => Some(Given::Unreadable), // two Authorization headers are ambiguous
         }
     }
 }
 
-/// Checks credentials. Knows the hash of the admin token, a key made from it, and what it remembers of the state.
+/// Verifies credentials. Holds the admin token's hash, a key derived from the token, and caches of the state.
 pub struct Auth {
     admin: TokenHash,
     sessions: Sessions,
     tokens: Arc<dyn TokenBox>,
     passwords: Passwords,
     failures: Mutex<Throttle<IpAddr>>,
-    /// Wrong passwords by account and address.
+    /// Failed password attempts, by account and address.
     guesses: Mutex<Throttle<(String, IpAddr)>>,
-    /// Tokens whose signature is good, by their hash, with the name of the key.
+    /// Access tokens with a verified signature, by token hash, with the id of the signing key.
     verified: Mutex<BTreeMap<[u8; 32], (Claims, String)>>,
-    /// By user, as of [`Access::changed`].
+    /// Cached grants by user, valid as of [`Access::changed`].
     grants: Mutex<(u64, BTreeMap<UserName, Arc<Grants>>)>,
     used: Mutex<Used>,
     pub confirmed: Confirmed,
     pub providers: oidc::Providers,
 }
 
-/// Keys and sessions whose use is to be noted, [`TOLD_MAX`] of each.
+/// Keys and sessions whose last-used time needs updating, at most [`USAGE_BATCH_MAX`] of each.
 #[derive(Default)]
 struct Used {
     keys: BTreeSet<KeyId>,
@@ -314,13 +317,13 @@ impl Auth {
         }
     }
 
-    /// What proves that a log-in at an identity provider was begun here.
+    /// Returns the token key store, which among other things proves that an OIDC login started in this cluster.
     pub(crate) fn tokens(&self) -> &dyn TokenBox {
         &*self.tokens
     }
 
-    /// Whether what a request came with is taken only while the state is not too old: everything but the admin token, and its
-    /// sessions, on this server's own host.
+    /// Returns whether the request's credential is only accepted while the state is fresh. This holds for everything
+    /// except the admin token and its sessions, used from this server's own host.
     pub fn asks_the_state(&self, headers: &HeaderMap, address: IpAddr) -> bool {
         let here = address.to_canonical().is_loopback();
         match Given::of(headers) {
@@ -330,13 +333,13 @@ impl Auth {
         }
     }
 
-    /// Who sent a request.
+    /// Authenticates a request.
     ///
-    /// A wrong credential counts against the address; a right one passes however many wrong ones came from there before,
-    /// so that nobody can lock another out.
+    /// A wrong credential counts against the client address. A correct one is accepted regardless of earlier failures
+    /// from that address, so that one client cannot lock out another.
     ///
     /// # Errors
-    /// [`AuthError::Missing`], or one that says why what was given is not taken.
+    /// [`AuthError::Missing`] without a credential, or the reason the credential was rejected.
     pub fn identify(&self, attempt: Attempt<'_>, state: &State) -> Result<Principal, AuthError> {
         let Some(given) = Given::of(attempt.headers) else { return Err(AuthError::Missing) };
         let principal = match given {
@@ -353,9 +356,9 @@ impl Auth {
         {
             return Err(AuthError::Elsewhere(attempt.address));
         }
-        // A browser adds the cookie whoever made it send the request. SameSite keeps strangers' pages out; this keeps out
-        // those of another port of this host too. An Origin that is not ours was refused before.
-        // A WebSocket begins as a GET and may then do anything.
+        // CSRF protection. A browser sends the cookie no matter which page triggers the request. SameSite blocks other
+        // sites, and requiring an Origin also blocks other ports of this host. A foreign Origin was rejected earlier. A
+        // WebSocket upgrade counts as a change, because it starts as a GET but can then do anything.
         let changes = !attempt.method.is_safe() || attempt.headers.contains_key(UPGRADE);
         if matches!(given, Given::Cookie(_)) && changes && !attempt.headers.contains_key(ORIGIN) {
             return Err(AuthError::ForeignPage);
@@ -363,7 +366,8 @@ impl Auth {
         Ok(principal)
     }
 
-    /// The same principal as of a newer state; `None` when its session or key is over. For what goes on for long.
+    /// Re-evaluates a principal against a newer state, for long-running requests. Returns `None` if its session or key
+    /// is no longer valid.
     pub fn again(&self, principal: &Principal, state: &State, at: Timestamp) -> Option<Principal> {
         let Who::User(name, by) = &principal.who else { return Some(principal.clone()) };
         let access = &state.access;
@@ -431,7 +435,7 @@ impl Auth {
         Some(Principal::user_by(claims.sub, By::Session(claims.sid), grants, None))
     }
 
-    /// What a user may do; `None` for one that is gone or disabled.
+    /// Returns a user's grants, or `None` if the user is removed or disabled.
     fn grants_of(&self, access: &Access, user: &UserName) -> Option<Arc<Grants>> {
         access.users.get(user).filter(|row| !row.disabled)?;
         let mut remembered = held(&self.grants);
@@ -441,7 +445,7 @@ impl Auth {
         Some(remembered.1.entry(user.clone()).or_insert_with(|| Arc::new(Grants::of(access, user))).clone())
     }
 
-    /// The keys and sessions whose use is to be noted now, if it is time.
+    /// Returns the pending last-used updates for keys and sessions, if a flush is due.
     pub fn take_used(&self, now: Duration) -> Option<AccessChange> {
         let mut used = held(&self.used);
         let told = used.told_at.is_some_and(|told| now.saturating_sub(told) < TOLD_EVERY);
@@ -452,20 +456,20 @@ impl Auth {
         Some(AccessChange::Used { keys: keys.into_iter().collect(), sessions: sessions.into_iter().collect() })
     }
 
-    /// A code that opens one session, and when it ends.
+    /// Creates a code that opens one session, and returns it with its expiry time.
     pub fn login_code(&self, at: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
         self.sessions.code(at, entropy)
     }
 
-    /// The value of the session's cookie, and when it ends.
+    /// Exchanges a login code for a session. Returns the cookie value and its expiry time.
     ///
     /// # Errors
-    /// A wrong code counts against the address as a wrong credential does.
+    /// A wrong code counts against the client address like any other wrong credential.
     pub fn log_in(&self, code: &str, attempt: Attempt<'_>, entropy: &dyn Entropy) -> Result<(String, Timestamp), AuthError> {
         self.sessions.open(code, attempt.at, entropy).ok_or_else(|| self.wrong(attempt))
     }
 
-    /// Ends the session of the admin token whose cookie the request carries.
+    /// Ends the admin token session whose cookie the request carries.
     pub fn log_out(&self, headers: &HeaderMap, at: Timestamp) {
         if let Some(cookie) = session::cookie(headers) {
             self.sessions.end(cookie, at);
@@ -479,7 +483,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// The token of `Bearer TOKEN`; the scheme's case does not matter (RFC 9110).
+/// Extracts the token from `Bearer TOKEN`. The scheme is case-insensitive (RFC 9110).
 fn bearer(value: &str) -> Option<&str> {
     let (scheme, token) = value.split_once(' ')?;
     let token = token.trim();

@@ -1,4 +1,4 @@
-//! Passwords: argon2id, a few at a time.
+//! Password hashing with argon2id, with limited concurrency.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,23 +9,23 @@ use subtle::ConstantTimeEq;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-/// What OWASP asks for at least.
+/// OWASP's minimum recommended parameters.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 const LANES: u32 = 1;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 
-/// Hashes under way at once: each takes 19 MiB and a core for some tens of milliseconds.
+/// Maximum number of concurrent hashes. Each takes 19 MiB and one core for tens of milliseconds.
 const AT_ONCE: usize = 2;
-/// Log-ins that wait for their turn; further ones are sent away for a moment.
+/// Maximum number of queued logins. Further ones are asked to retry.
 const WAITING_MAX: usize = 64;
 
-/// Shortest and longest password, in characters and in bytes.
+/// Minimum password length in characters, and maximum length in bytes.
 pub const PASSWORD_MIN: usize = 12;
 pub const PASSWORD_MAX: usize = 1024;
 
-/// Why a password is not taken.
+/// The reason a new password was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPassword {
     #[error("a password has at least {PASSWORD_MIN} characters")]
@@ -36,17 +36,17 @@ pub enum BadPassword {
     Plain,
 }
 
-/// Too many log-ins at once.
+/// Error returned when too many logins are in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Busy;
 
-/// A password as it was typed.
+/// A plaintext password, zeroized on drop.
 pub type Typed = Zeroizing<String>;
 
-/// Length is what counts; rules about kinds of characters only make people write them down.
+/// Validates a new password. Length is what matters: character class rules only make users write passwords down.
 ///
 /// # Errors
-/// [`BadPassword`].
+/// [`BadPassword`] if it is too short, too long or too simple.
 pub fn check_new(typed: &str) -> Result<(), BadPassword> {
     if typed.len() > PASSWORD_MAX {
         return Err(BadPassword::Long);
@@ -58,7 +58,7 @@ pub fn check_new(typed: &str) -> Result<(), BadPassword> {
     if distinct.len() < 3 { Err(BadPassword::Plain) } else { Ok(()) }
 }
 
-/// Hashes on threads of their own, so that nothing else waits for them.
+/// Hashes passwords on blocking threads, so that other requests do not wait.
 pub(super) struct Passwords {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
@@ -73,7 +73,7 @@ impl Passwords {
         let _place = self.waiting.try_acquire().map_err(|_| Busy)?;
         let turn = self.turns.clone().acquire_owned().await.map_err(|_| Busy)?;
         let hashing = tokio::task::spawn_blocking(move || {
-            // Kept to the end of the work, also when nobody waits for it any more.
+            // Hold the permit until the work ends, even if the caller has stopped waiting.
             let _turn = turn;
             work()
         });
@@ -90,7 +90,7 @@ impl Passwords {
         .await
     }
 
-    /// Whether it is the password. Without one to compare with it takes as long, and it is not.
+    /// Verifies a password. Without a stored hash, takes equally long and returns `false`.
     pub async fn matches(&self, typed: Typed, held: Option<PasswordHash>) -> Result<bool, Busy> {
         self.run(move || {
             let (held, real) = match held {
@@ -112,7 +112,7 @@ fn derive(typed: &str, salt: &[u8], memory_kib: u32, passes: u32, lanes: u32) ->
     Some(made)
 }
 
-/// What the password of an unknown user is compared with.
+/// Returns the dummy hash that an unknown user's password is compared with.
 fn nobodys() -> &'static PasswordHash {
     static NOBODYS: OnceLock<PasswordHash> = OnceLock::new();
     NOBODYS.get_or_init(|| PasswordHash {

@@ -1,10 +1,11 @@
-//! Sessions of browsers: a cookie that every server of the cluster can check, got for a code that is good once.
+//! Browser sessions for the admin token. A single-use code is exchanged for a cookie that every server in the cluster
+//! can verify.
 //!
 //! ```text
 //! optimus console --(admin token)--> code, in the memory of one server, 5 minutes, one use
 //! page            --(code)---------> cookie = expiry | nonce | MAC      key: from the admin token, which all servers have
 //! ```
-//! Nothing is stored but codes, and cookies that logged out before their time. Another admin token ends all sessions.
+//! Only codes, and cookies that logged out before they expired, are stored. Changing the admin token ends all sessions.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,15 +20,15 @@ use optimus_common::env::Entropy;
 
 use super::token::AdminToken;
 
-/// How long a code may be used.
+/// Lifetime of a login code.
 pub const CODE_TTL: Duration = Duration::from_secs(5 * 60);
-/// How long a session lasts.
+/// Lifetime of a session.
 pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
-/// The prefix binds it to this host, to HTTPS and to the whole site (RFC 6265bis).
+/// The `__Host-` prefix restricts the cookie to this host and to HTTPS, for the whole site (RFC 6265bis).
 pub const COOKIE_NAME: &str = "__Host-optimus";
-/// Most codes at once; the oldest goes.
+/// Maximum number of outstanding codes. At the limit, the oldest is dropped.
 const CODES_MAX: usize = 16;
-/// Most cookies that are remembered as logged out; the one that ends soonest goes.
+/// Maximum number of logged-out cookies remembered. At the limit, the one that expires first is dropped.
 const ENDED_MAX: usize = 4096;
 
 const NONCE: usize = 16;
@@ -38,7 +39,7 @@ type Nonce = [u8; NONCE];
 
 #[derive(Default)]
 struct Inner {
-    /// Hash and expiry, oldest first.
+    /// Hash and expiry time of each code, oldest first.
     codes: Vec<([u8; 32], Timestamp)>,
     ended: BTreeMap<Nonce, Timestamp>,
 }
@@ -58,7 +59,7 @@ impl Sessions {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A code for one session.
+    /// Creates a code for one session, and returns it with its expiry time.
     pub fn code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
         let mut bytes = [0u8; NONCE];
         entropy.fill(&mut bytes);
@@ -71,12 +72,12 @@ impl Sessions {
         (code, expires_at)
     }
 
-    /// The cookie's value for a code, which is used up by it.
+    /// Consumes a code and returns the session's cookie value and expiry time.
     pub fn open(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
         let hash = blake3::hash(code.as_bytes());
         let mut inner = self.inner();
         inner.codes.retain(|(_, until)| *until > now);
-        // Compared in constant time, though a hash of a guess tells little.
+        // The comparison is constant-time, although the hash of a guess would reveal little.
         let at = inner.codes.iter().position(|(held, _)| hash == *held)?;
         inner.codes.remove(at);
         drop(inner);
@@ -89,12 +90,12 @@ impl Sessions {
         Some((URL_SAFE_NO_PAD.encode(bytes), expires_at))
     }
 
-    /// Whether it is the cookie of a session that goes on.
+    /// Returns whether the cookie belongs to a valid session.
     pub fn knows(&self, cookie: &str, now: Timestamp) -> bool {
         self.read(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().ended.contains_key(&nonce))
     }
 
-    /// Ends a session. Other servers would still take its cookie, which the browser has thrown away.
+    /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
         let Some((nonce, until)) = self.read(cookie) else { return };
         let mut inner = self.inner();
@@ -119,12 +120,12 @@ impl Sessions {
     }
 }
 
-/// The session's cookie, if the request has exactly one.
+/// Returns the session cookie, if the request has exactly one.
 pub fn cookie(headers: &HeaderMap) -> Option<&str> {
     cookie_named(COOKIE_NAME, headers)
 }
 
-/// The cookie of a name, if the request has exactly one.
+/// Returns the named cookie, if the request has exactly one.
 pub fn cookie_named<'a>(wanted: &str, headers: &'a HeaderMap) -> Option<&'a str> {
     let pairs = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
     let mut ours = pairs.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == wanted).map(|(_, value)| value);

@@ -1,4 +1,5 @@
-//! The key that tokens are signed with: in the replicated state, sealed with the root key, replaced each month.
+//! The key that signs access tokens. It is stored in the replicated state, sealed with the root key, and rotated
+//! monthly.
 
 use optimus_common::env::Env;
 use optimus_common::{ClusterId, Span, Timestamp};
@@ -11,12 +12,12 @@ use super::login::{LoginError, done};
 use crate::identity::TokenBox;
 use crate::store::Store;
 
-/// A key is replaced after this.
+/// Age at which a signing key is rotated.
 pub const SIGNING_FOR: Span = Span::secs(30 * 24 * 3600);
-/// Tries to make one, if others do so at the same time.
+/// Number of attempts to create a key, since other servers may do so concurrently.
 pub const TRIES: usize = 3;
 
-/// The key that signs now, made if there is none, or none that this server can open.
+/// Returns the current signer. Creates a key if there is no current one that this server can unseal.
 pub async fn signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, ClusterId), LoginError> {
     for _ in 0..TRIES {
         let state = store.read().await?;
@@ -31,10 +32,10 @@ pub async fn signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, Clu
     Err(LoginError::NoSigner)
 }
 
-/// The end of the audit log as this server has it, signed.
+/// Signs this server's current audit log head.
 ///
 /// # Errors
-/// When there is no key that signs.
+/// Fails if no signing key is available.
 pub async fn audit_head(tokens: &dyn TokenBox, store: &Store) -> Result<(u64, String), LoginError> {
     let (signer, cluster) = signer(tokens, store).await?;
     let state = store.state();
@@ -42,7 +43,7 @@ pub async fn audit_head(tokens: &dyn TokenBox, store: &Store) -> Result<(u64, St
     Ok((state.audit.newest, signer.sign_head(cluster, state.audit.newest, hash, store.env.clock.now())))
 }
 
-/// The newest key, if this server can open it and it is not due to be replaced.
+/// Returns a signer for the newest key, if this server can unseal it and it is not due for rotation.
 pub fn present(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
     let newest = state.access.signing.last().filter(|key| now.since(key.created_at) < SIGNING_FOR)?;
     Signer::new(&tokens.open_seed(newest)?)

@@ -1,3 +1,5 @@
+//! Tests for authentication and permission checks.
+
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -116,7 +118,8 @@ fn guessing_is_slowed_down_but_locks_nobody_out() {
     assert_eq!(auth.identify(from(&wrong, elsewhere), &state), Err(AuthError::Invalid));
 }
 
-/// ana: developer in shop/prod, viewer of all of blog. A key of hers: only to deploy, only in shop.
+/// Builds a state in which ana is a developer in shop/prod and a viewer of all of blog. Her API key may only deploy,
+/// and only in shop.
 fn world() -> (Auth, State, Credential) {
     let token = AdminToken::generate(&Fixed(7));
     let ana = UserName::new("ana").unwrap();

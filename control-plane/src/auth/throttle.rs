@@ -1,19 +1,19 @@
-//! Token buckets per address (or account and address), in a table of bounded size.
+//! Token buckets that throttle failed logins per address (or per account and address), in a bounded table.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Wrong credentials an address may send at once.
+/// Burst of wrong credentials allowed per address.
 pub const FAILURES_BURST: f64 = 60.0;
-/// Wrong credentials an address may send in the long run.
+/// Sustained rate of wrong credentials allowed per address.
 pub const FAILURES_PER_SECOND: f64 = 1.0;
-/// Wrong passwords for one account that an address may send at once.
+/// Burst of wrong passwords allowed per account and address.
 pub const PASSWORDS_BURST: f64 = 10.0;
-/// And in the long run: two a minute.
+/// Sustained rate of wrong passwords per account and address: two a minute.
 pub const PASSWORDS_PER_SECOND: f64 = 1.0 / 30.0;
-/// Keys remembered. When full, those whose bucket is full again go; if there are none, the one
-/// unused for longest, which at worst gives an attacker with thousands of addresses their burst again.
+/// Maximum number of buckets. At the limit, fully refilled buckets are dropped, or else the least recently used one. At
+/// worst, this resets the burst of an attacker with thousands of addresses.
 pub const THROTTLED_ADDRESSES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +22,7 @@ struct Bucket {
     updated: Duration,
 }
 
-/// Time comes in as an argument: monotonic, since any start.
+/// A set of token buckets. Callers pass monotonic time, measured from any origin.
 #[derive(Debug)]
 pub(super) struct Throttle<K> {
     burst: f64,
@@ -40,7 +40,7 @@ impl<K: Ord + Clone> Throttle<K> {
         (bucket.left + passed * self.per_second).min(self.burst)
     }
 
-    /// Takes one; `Err` with the pause until there is one again.
+    /// Takes one token, or returns the time until one is available.
     pub fn take(&mut self, key: K, now: Duration) -> Result<(), Duration> {
         if !self.buckets.contains_key(&key) && self.buckets.len() >= THROTTLED_ADDRESSES_MAX {
             self.make_room(now);
@@ -52,14 +52,14 @@ impl<K: Ord + Clone> Throttle<K> {
         if taken { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - left) / self.per_second)) }
     }
 
-    /// One that was taken was none of what is counted.
+    /// Returns a token that was taken for an attempt that succeeded.
     pub fn give_back(&mut self, key: &K) {
         if let Some(bucket) = self.buckets.get_mut(key) {
             bucket.left = (bucket.left + 1.0).min(self.burst);
         }
     }
 
-    /// Begins anew.
+    /// Resets the key's bucket.
     pub fn forget(&mut self, key: &K) {
         self.buckets.remove(key);
     }
@@ -77,7 +77,7 @@ impl<K: Ord + Clone> Throttle<K> {
     }
 }
 
-/// The /64 of an IPv6 address, since whoever has one address has the whole of it.
+/// Maps an IPv6 address to its /64, because a client with one address usually controls the whole prefix.
 pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {

@@ -1,7 +1,7 @@
-//! The admin token: made at first start, kept in a file only its owner may read.
+//! The admin token. It is generated at first start and stored in a file that only its owner can read.
 //!
-//! `optimus_admin_` and 48 base64url characters: 32 random bytes and their CRC-32. The prefix lets
-//! secret scanners find a leaked one, the checksum tells a typo from a wrong token.
+//! The format is `optimus_admin_` and 48 base64url characters: 32 random bytes and their CRC-32. The prefix lets secret
+//! scanners find a leaked token, and the checksum distinguishes a typo from a wrong token.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -17,18 +17,18 @@ use zeroize::Zeroizing;
 
 const PREFIX: &str = "optimus_admin_";
 const SECRET_BYTES: usize = 32;
-/// More than any token file holds.
+/// Read limit, larger than any valid token file.
 const FILE_MAX: u64 = 1024;
 
-/// The text of an admin token. Wiped when dropped, never printed by `Debug`.
+/// An admin token. Zeroized on drop and redacted in `Debug` output.
 #[derive(Clone)]
 pub struct AdminToken(Zeroizing<String>);
 
-/// All a server remembers of it.
+/// The hash of the admin token, which is all that a server keeps for verifying it.
 pub(super) struct TokenHash([u8; 32]);
 
 impl TokenHash {
-    /// Compares in constant time. High entropy needs no slow hash.
+    /// Compares in constant time. A high-entropy token needs no slow hash.
     pub fn matches(&self, text: &str) -> bool {
         let given: [u8; 32] = Sha256::digest(text.as_bytes()).into();
         self.0.ct_eq(&given).into()
@@ -44,7 +44,7 @@ impl AdminToken {
         AdminToken(Zeroizing::new(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(&bytes[..]))))
     }
 
-    /// Takes a text of the right shape and checksum.
+    /// Parses a token, verifying its format and checksum.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?);
@@ -52,7 +52,7 @@ impl AdminToken {
         (checksum == crc32fast::hash(secret).to_be_bytes()).then(|| AdminToken(Zeroizing::new(text.to_owned())))
     }
 
-    /// The text itself, for the file and the client that sends it.
+    /// Returns the token's text, for the token file and for clients.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -68,7 +68,7 @@ impl std::fmt::Debug for AdminToken {
     }
 }
 
-/// Why the token file could not be used.
+/// The reason the token file could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
     #[error("failed to read the token file {}", path.display())]
@@ -89,9 +89,9 @@ pub enum TokenFileError {
     Damaged { path: PathBuf },
 }
 
-/// Reads the token kept at `path`, or makes one there (mode 600, on disk before this returns).
+/// Reads the token at `path`, or creates one there (mode 600, synced to disk before returning).
 ///
-/// A file that others may read, or that holds something else, is an error: neither is silently mended.
+/// A file that other users can read, or that holds anything else, is an error. Neither is repaired silently.
 pub fn load_or_create(path: &Path, entropy: &dyn Entropy) -> Result<AdminToken, TokenFileError> {
     if let Some(token) = load(path)? {
         return Ok(token);
@@ -99,7 +99,7 @@ pub fn load_or_create(path: &Path, entropy: &dyn Entropy) -> Result<AdminToken, 
     let token = AdminToken::generate(entropy);
     match create(path, &token) {
         Ok(()) => Ok(token),
-        // Somebody else was quicker: theirs counts.
+        // Another process created the file first, so use its token.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             load(path)?.ok_or_else(|| TokenFileError::Write { path: path.into(), source: error })
         }
@@ -124,8 +124,7 @@ fn load(path: &Path) -> Result<Option<AdminToken>, TokenFileError> {
     token.map(Some).ok_or_else(|| TokenFileError::Damaged { path: path.into() })
 }
 
-/// Written beside and linked into place, so that the file is there whole or not at all and never
-/// replaces another.
+/// Writes a temporary file and links it into place, so that creation is atomic and never replaces an existing file.
 fn create(path: &Path, token: &AdminToken) -> io::Result<()> {
     let beside = path.with_extension("new");
     match std::fs::remove_file(&beside) {

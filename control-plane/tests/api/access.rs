@@ -1,4 +1,4 @@
-//! Who gets in, and from where.
+//! Authentication, host and origin checks, and browser logins.
 
 use optimus_control_plane::api::routes::table;
 use optimus_control_plane::auth::Permission;
@@ -12,14 +12,14 @@ use crate::support::{Answer, start};
 async fn every_route_refuses_strangers() {
     let mut server = start().await;
     for (n, route) in table().iter().enumerate() {
-        // Before so many wrong ones in a row are slowed down.
+        // Restart the server before the wrong credentials trigger throttling.
         if n as f64 % (FAILURES_BURST / 2.0) == 0.0 {
             std::mem::replace(&mut server, start().await).stop().await;
         }
         let path = filled(route.path);
         let none = Answer::of(server.bare(route.method.as_str(), &path).send().await.unwrap()).await;
         if route.permission == Permission::Public {
-            // The way in answers everybody, with a refusal.
+            // Login routes are public, but reject this empty request.
             let fine = match route.path {
                 "/v1/sessions" | "/v1/tokens" => 415,
                 "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => 404,
@@ -72,7 +72,7 @@ async fn answers_carry_ids_and_security_headers() {
 #[tokio::test]
 async fn foreign_hosts_and_origins_are_refused() {
     let server = start().await;
-    // HTTP/1.1 by hand: the client would not send a foreign Host.
+    // Send raw HTTP/1.1, because the client would not send a foreign Host.
     let ask = async |host: &str, origin: &str| {
         let mut stream = server.raw().await;
         let origin = if origin.is_empty() { String::new() } else { format!("origin: {origin}\r\n") };
@@ -126,12 +126,12 @@ async fn a_browser_logs_in_with_a_code_and_out() {
         Answer::of(request.send().await.unwrap()).await
     };
     assert_eq!(with("GET", "/v1/status", None).await.status, 200);
-    // A change needs the word of the browser that a page of ours made it.
+    // A change requires an Origin header that names this server.
     let change = "/v1/login-codes";
     with("POST", change, None).await.problem(403, "OPT-1103");
     with("POST", change, Some("https://evil.example")).await.problem(403, "OPT-1112");
     assert_eq!(with("POST", change, Some(&origin)).await.status, 201);
-    // Another credential beside it decides alone.
+    // An Authorization header takes precedence over the cookie.
     let beside = server.bare("GET", "/v1/status").header("cookie", pair).bearer_auth("guess");
     Answer::of(beside.send().await.unwrap()).await.problem(401, "OPT-1102");
     let forged = server.bare("GET", "/v1/status").header("cookie", format!("{pair}A"));
@@ -144,7 +144,7 @@ async fn a_browser_logs_in_with_a_code_and_out() {
     server.stop().await;
 }
 
-/// A route's template with names filled in.
+/// Fills the parameters of a route template with sample names.
 fn filled(path: &str) -> String {
     let path = path.replace("{project}", "shop").replace("{env}", "prod").replace("{workload}", "web").replace("{allocation}", "web-0");
     path.replace("{id}", "018f0000-0000-7000-8000-000000000000").replace("{node}", "host-1").replace("{provider}", "staff")

@@ -1,4 +1,4 @@
-//! Uploads: in parts, gone on with, checked, and deployed only when they are whole.
+//! Artifact uploads: parts, resumption, verification, and deploying only complete artifacts.
 
 use optimus_host::bundle::digest_of;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! What somebody tries with headers. Tokens and keys: `people`; cookies and origins: `access`, `sockets`; providers: `elsewhere`.
+//! Attacks through HTTP headers. See `users` for tokens and keys, `access` and `websockets` for cookies and origins,
+//! and `oidc` for identity providers.
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -6,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::people::fresh;
 use crate::support::{Answer, Server, start};
 
-/// Everything a connection answers to these bytes.
+/// Sends raw bytes and returns everything that the server responds with.
 async fn answers(server: &Server, bytes: &str) -> String {
     let mut stream = server.raw().await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
@@ -25,7 +26,7 @@ async fn no_request_is_smuggled_in_another() {
     };
     let long = hidden.len() + 5;
     for (headers, body) in [
-        // One server in the chain counts by the first, the next by the second.
+        // Ambiguous framing: one server in a chain would use the first header, and the next server the second.
         (format!("content-length: {long}\r\ntransfer-encoding: chunked"), "0\r\n\r\n"),
         (format!("content-length: 0\r\ncontent-length: {long}"), ""),
         ("content-length: 0, 5".into(), ""),
@@ -36,7 +37,7 @@ async fn no_request_is_smuggled_in_another() {
         ("x: a\r\n transfer-encoding: chunked".into(), "0\r\n\r\n"),
     ] {
         let said = answers(&server, &outer(&headers, body)).await;
-        // Whatever is read as a second request has no credential: that of the first is not taken over.
+        // Anything parsed as a second request has no credential, because it does not inherit that of the first.
         let (answered, refused) = (said.matches("HTTP/1.1 ").count(), said.matches("HTTP/1.1 4").count());
         assert!(answered >= 1 && answered == refused, "{headers}: {said}");
     }
@@ -58,7 +59,7 @@ async fn no_header_makes_another_request_or_another_client_of_it() {
         let asked = server.bare("GET", "/v1/me").bearer_auth(&key).header(name, value);
         assert_eq!(Answer::of(asked.send().await.unwrap()).await.json()["user"], "ana", "{name}");
     }
-    // Who the client is, is told by a proxy that was named, and by nobody else.
+    // Only a configured trusted proxy can set the client address.
     let login = server.bare("POST", "/v1/tokens").header("x-forwarded-for", "203.0.113.9").header("forwarded", "for=203.0.113.9");
     let login = login.json(&json!({"user": "ana", "password": crate::people::PASSWORD}));
     assert_eq!(Answer::of(login.send().await.unwrap()).await.status, 201);

@@ -1,4 +1,4 @@
-//! What is too slow, too much or no HTTP at all.
+//! Timeouts, concurrency limits and malformed input.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use crate::support::{Answer, DEADLINE, NODE, Server, WEB, key, project, start, s
 
 #[tokio::test]
 async fn what_takes_too_long_is_ended() {
-    // Long enough for handshakes that are as they should be, on a busy machine.
+    // Long enough for normal handshakes on a busy machine.
     let short = Duration::from_secs(2);
     let limits = Limits { request: short, header: short, handshake: short, ..Limits::default() };
     let server = start_with(limits).await;
     // The store hangs.
     server.memory.hangs.store(true, std::sync::atomic::Ordering::Relaxed);
     server.get("/v1/status").await.problem(504, "OPT-1108");
-    // The body never comes.
+    // The body never arrives.
     let mut slow = server.raw().await;
     let head = format!(
         "POST /v1/deploy HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\ncontent-length: 10\r\nconnection: close\r\n\r\n{{",
@@ -30,7 +30,7 @@ async fn what_takes_too_long_is_ended() {
     let mut answer = Vec::new();
     let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut answer)).await.expect("the server waited for a body");
     assert!(String::from_utf8_lossy(&answer).contains("OPT-1108"));
-    // The head never ends.
+    // The headers never end.
     let mut slow = server.raw().await;
     slow.write_all(b"GET /v1/version HTTP/1.1\r\nhost: lo").await.unwrap();
     let _ = tokio::time::timeout(DEADLINE, slow.read_to_end(&mut Vec::new())).await.expect("the server waited for a head");
@@ -46,7 +46,7 @@ async fn a_full_server_says_so_and_recovers() {
     let server = start_with(limits).await;
     server.deploy(&["web"]).await;
     let index = server.store.state().index;
-    // A long poll does not take the place of a request, but that of a waiter.
+    // A long poll holds a waiter permit, not an in-flight permit.
     let waiting = tokio::spawn(server.request("GET", &format!("{WEB}?index={index}&wait=30s")).send());
     until_waiting(&server, 1).await;
     assert_eq!(server.get(WEB).await.status, 200);
@@ -78,7 +78,7 @@ async fn one_user_does_not_take_every_place() {
     let index = server.store.state().index;
     let wait = |time: &str| format!("{WEB}?index={index}&wait={time}");
     let waiting: Vec<_> = (0..2).map(|_| tokio::spawn(server.request("GET", &wait("30s")).send())).collect();
-    // Before them another request of the same user could take the place of one.
+    // Wait for both polls, or the next request of the same user could take one of their permits.
     until_waiting(&server, 2).await;
     server.get(&wait("1ms")).await.problem(429, "OPT-1113");
     assert_eq!(server.with(&ana, "GET", &wait("1ms")).await.status, 200, "the other half is there for others");
@@ -89,7 +89,7 @@ async fn one_user_does_not_take_every_place() {
     server.stop().await;
 }
 
-/// Gives `web` a backup, which its node sends as long as nobody ends it.
+/// Gives `web` a backup, whose download the fake node keeps open until it is cancelled.
 pub async fn back_up(server: &Server) -> &'static str {
     let (environment, vault) = (Some(VaultKey::of(&key("web"))), Vault { id: vec![1], key_sealed: vec![1], root_key: vec![] });
     let password = Command::SetBackupKey { environment, sealed: b"password".to_vec(), vault, replace: false };
@@ -151,7 +151,7 @@ async fn connections_above_the_bound_wait_for_a_place() {
     server.stop().await;
 }
 
-/// A generator of garbage with a seed, printed on failure.
+/// A seeded generator of random bytes, so that failures are reproducible.
 struct Garbage(u64);
 
 impl Garbage {
@@ -170,12 +170,12 @@ async fn garbage_neither_kills_nor_confuses_the_server() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let mut garbage = Garbage(0x5eed);
-    // On the port itself, before TLS.
+    // Random bytes on the TCP port, before TLS.
     for _ in 0..100 {
         let mut stream = tokio::net::TcpStream::connect(server.address).await.unwrap();
         let _ = stream.write_all(&garbage.bytes(2000)).await;
     }
-    // Inside TLS: pure garbage, and good requests with bytes changed.
+    // Inside TLS: random bytes, and valid requests with mutated bytes.
     let good = format!(
         "POST /v1/deploy?dry_run=true HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\nidempotency-key: k\r\nconnection: close\r\ncontent-length: {{}}\r\n\r\n",
         server.token.expose()
@@ -202,7 +202,7 @@ async fn garbage_neither_kills_nor_confuses_the_server() {
         let _ = stream.write_all(&bytes).await;
         let mut answer = Vec::new();
         let mut piece = [0u8; 4096];
-        // A request cut short makes the server wait for the rest: give it none for long.
+        // The server waits for the rest of a truncated request, so use a short read timeout.
         while let Ok(Ok(count)) = tokio::time::timeout(Duration::from_millis(300), stream.read(&mut piece)).await {
             if count == 0 {
                 break;
@@ -217,7 +217,7 @@ async fn garbage_neither_kills_nor_confuses_the_server() {
         let head = String::from_utf8_lossy(&answer[..head]).to_lowercase();
         let status: u16 = head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or_else(|| panic!("round {round}: {head}"));
         assert_ne!(status, 500, "round {round}: {}", String::from_utf8_lossy(&answer));
-        // What is not HTTP at all is answered by the HTTP library itself, without a body.
+        // The HTTP library itself responds to input that is not HTTP, without a body.
         let by_library = head.contains("content-length: 0") && [400, 414, 431].contains(&status);
         if status >= 400 && !by_library {
             assert!(head.contains("application/problem+json"), "round {round}: {head}");

@@ -1,4 +1,4 @@
-//! Deploys and actions: one effect, dry runs.
+//! Deploys and workload actions: idempotency, dry runs and batches.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ async fn a_retry_with_the_same_key_has_one_effect() {
     let elsewhere = server.request("POST", &format!("{WEB}:stop")).header("idempotency-key", "deploy-1").send().await.unwrap();
     Answer::of(elsewhere).await.problem(422, "OPT-1109");
 
-    // Whoever deployed can look how it goes, and sees what is different.
+    // The response links to the operation and lists the changed fields.
     let operation = server.get(first.header("location")).await.json();
     assert_eq!((&operation["kind"], &operation["workload"]), (&json!("deployment"), &json!("web")), "{operation}");
     let mut more = project(&["web"]);
@@ -37,7 +37,7 @@ async fn a_retry_with_the_same_key_has_one_effect() {
     let other = send("deploy-2", &body).await;
     assert_eq!(other.json()["unchanged"][0]["workload"], "web", "{}", other.json());
 
-    // At the same time, too.
+    // Concurrent requests with the same key also take effect once.
     let body = project(&["api"]);
     let (a, b, c) = tokio::join!(send("deploy-3", &body), send("deploy-3", &body), send("deploy-3", &body));
     assert_eq!(a.json()["deployments"][0]["id"], b.json()["deployments"][0]["id"]);
@@ -53,7 +53,7 @@ async fn a_retry_of_a_new_root_key_makes_no_other() {
     };
     let first = rotate("a").await;
     assert_eq!(first.status, 200, "{}", first.json());
-    // A server may be away by now: that says nothing of what was asked.
+    // A server may be unreachable by now, which must not affect the retry.
     let again = rotate("a").await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, "true"), "{}", again.json());
     rotate("b").await.problem(409, "OPT-1109");
@@ -154,7 +154,7 @@ async fn a_batch_is_what_its_changes_would_be_alone() {
     careful["stop_at_error"] = json!(true);
     assert_eq!(statuses(&send(&admin, "b2", careful).await), [200, 404]);
 
-    // What one may not do alone one may not do here, and each change is told.
+    // A batch grants no extra permissions, and each change is audited.
     server.user("ana", &[("viewer", None, None)]).await;
     let ana = server.key_of("ana", json!({})).await;
     let theirs = json!({"changes": [change("web", ":scale", json!({"copies": 1}))]});

@@ -1,4 +1,4 @@
-//! Three servers with one state: any of them takes reads and writes, and says so when it cannot.
+//! A three-server cluster: every server accepts reads and writes, and returns an error when it cannot serve them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl Cluster {
         &self.fronts[id as usize - 1]
     }
 
-    /// The leader all three agree on.
+    /// Waits until all three servers agree on a leader, and returns it.
     async fn leader(&self) -> u64 {
         let began = Instant::now();
         loop {
@@ -123,7 +123,7 @@ impl Cluster {
         }
     }
 
-    /// The two that do not lead.
+    /// Returns the leader and the two followers.
     async fn others(&self) -> (u64, [u64; 2]) {
         let leader = self.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -154,7 +154,7 @@ async fn a_retry_on_another_server_has_one_effect_and_the_same_answer() {
     assert_eq!((first.header("idempotency-replayed"), again.header("idempotency-replayed")), ("", "true"));
     cluster.front(leader).deploy("k1", &["other"]).await.problem(422, "OPT-1109");
 
-    // At the same time through all three.
+    // Send the same request to all three servers concurrently.
     let (x, y, z) = tokio::join!(
         cluster.front(a).deploy("k2", &["api"]),
         cluster.front(b).deploy("k2", &["api"]),
@@ -164,7 +164,7 @@ async fn a_retry_on_another_server_has_one_effect_and_the_same_answer() {
     assert_eq!(deployment(&y), deployment(&z));
     assert_eq!(cluster.front(a).get("/v1/deployments").await.json()["items"].as_array().unwrap().len(), 2);
 
-    // The answer is lost on its way back to the first server: it asks again itself, or its client asks another.
+    // The leader's reply to the first server is lost. Either that server retries, or its client retries on another.
     cluster.network.cut(leader, a);
     let began = Instant::now();
     let lost = cluster.front(a).deploy("k3", &["late"]).await;
@@ -244,7 +244,7 @@ async fn a_lost_leader_costs_its_clients_an_election() {
     deployment(&x);
     deployment(&y);
     assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
-    // The frozen one thaws as a follower that knows the new leader.
+    // The frozen server resumes as a follower of the new leader.
     cluster.network.heal();
     assert_ne!(cluster.leader().await, leader);
     assert_eq!(cluster.front(leader).get(WEB).await.status, 200);
@@ -271,7 +271,7 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
     while !seen.contains("shop/prod/web") {
         seen.push_str(&String::from_utf8_lossy(&events.chunk().await.unwrap().expect("the stream goes on")));
     }
-    // Cut off from everybody, both still answer from what this server knows.
+    // Even on an isolated server, long polls and event lists are served from local state.
     for id in [leader, b] {
         cluster.network.cut(id, a);
         cluster.network.cut(a, id);

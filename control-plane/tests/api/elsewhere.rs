@@ -1,4 +1,4 @@
-//! Logging in by the word of an identity provider, and letting in programs without a browser.
+//! Logins through an identity provider, and device logins for programs without a browser.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn settings(provider: &Provider) -> Value {
     json!({"issuer": provider.issuer, "client_id": "optimus", "client_secret": "s:1", "ca_pem": provider.ca_pem})
 }
 
-/// A log-in that was begun: the cookie, and what the browser was sent away with.
+/// Starts a login. Returns the cookie and the query parameters of the redirect URL.
 async fn begin(server: &Server) -> (String, BTreeMap<String, String>) {
     let answer = Answer::of(server.bare("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
     assert_eq!(answer.status, 200, "{}", answer.json());
@@ -51,14 +51,14 @@ async fn a_provider_lets_people_in_with_the_roles_of_their_groups() {
     let me = Answer::of(me.send().await.unwrap()).await.json();
     assert_eq!((&me["user"], &me["roles"]), (&json!("olga"), &json!([{"role": "operator", "project": "shop", "group": "ops"}])));
 
-    // It was asked as it wants to be, and proved to be the one that the browser was sent away by.
+    // The token request used the provider's authentication method and the matching PKCE verifier.
     let (authorization, form) = provider.asked().remove(0);
     let form: BTreeMap<_, _> = form_urlencoded::parse(form.as_bytes()).into_owned().collect();
     assert_eq!(authorization, "Basic b3B0aW11czpzJTNBMQ==", "`optimus:s%3A1`");
     let challenge = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, Sha256::digest(&form["code_verifier"]));
     assert_eq!((&*challenge, &*form["redirect_uri"]), (&*sent["code_challenge"], &*page));
 
-    // The person stays the same, whatever they are called there; another one does not get their name.
+    // A user keeps their name after a rename at the provider, and another subject cannot take it.
     for (claims, name) in [(json!({"preferred_username": "Olga.New"}), Some("olga")), (json!({"sub": "8"}), None)] {
         let (cookie, sent) = begin(&server).await;
         let mut claims = claims;
@@ -78,7 +78,7 @@ async fn a_log_in_is_taken_back_only_where_it_was_begun_and_for_a_whole_word() {
     let (cookie, sent) = begin(&server).await;
     let (other, _) = begin(&server).await;
     let state = &sent["state"];
-    // Somebody sends a victim a link with a code of their own, to have them work under another name.
+    // Login CSRF: an attacker sends the victim a link with the attacker's own code.
     for (cookie, state) in [("", state.as_str()), (&other, state), (&cookie, "x"), (&cookie.replace("staff", "stuff"), state)] {
         come_back(&server, cookie, state).await.problem(401, "OPT-1102");
     }
@@ -132,7 +132,7 @@ async fn a_providers_secret_is_shown_to_nobody_and_sent_to_no_other_host() {
         settings[field] = value;
         server.put(PATH, &settings).await.problem(400, "OPT-1101");
     }
-    // One that does not answer is said so, and nobody waits for it for long.
+    // An unreachable provider gives a prompt error.
     assert_eq!(server.put(PATH, &json!({"issuer": "https://localhost:1", "client_id": "x"})).await.status, 200);
     let away = Answer::of(server.bare("POST", &format!("{PATH}:begin")).send().await.unwrap()).await;
     away.problem(503, "OPT-1140");
@@ -152,11 +152,11 @@ async fn a_provider_may_change_its_keys_and_none_is_asked_for_each_guess() {
         assert_eq!(come_back(&server, &cookie, &sent["state"]).await.status, 201);
         provider.rotate();
     }
-    // It was asked again a moment ago: a token with yet another key waits until that is due.
+    // The keys were just refetched, so a token with yet another key fails until the next refetch is due.
     let (cookie, sent) = begin(&server).await;
     provider.say(json!({"nonce": sent["nonce"]}), json!({}), false);
     come_back(&server, &cookie, &sent["state"]).await.problem(401, "OPT-1102");
-    // Whoever tries codes is slowed down, and the provider with him is left alone.
+    // A client that guesses codes is throttled, and throttled attempts do not reach the provider.
     let (before, mut tried, mut slowed) = (provider.asked().len(), 0, 0);
     while slowed < 10 {
         assert!(tried < 1000, "{slowed} of {tried}");
@@ -174,7 +174,7 @@ async fn a_pipeline_logs_in_by_the_word_of_whoever_runs_it() {
     server.user("ci", &[("developer", Some("shop"), None)]).await;
     let mut program = settings(&provider);
     program["acts_as"] = json!("ci");
-    // Else everybody whom the provider knows could come.
+    // Without `require`, anyone with a token from this provider could log in.
     server.put(PATH, &program).await.problem(400, "OPT-1101");
     program["require"] = json!({"repository": "our-team/shop", "ref": "refs/heads/main"});
     assert_eq!(server.put(PATH, &program).await.status, 200);
@@ -189,7 +189,7 @@ async fn a_pipeline_logs_in_by_the_word_of_whoever_runs_it() {
     assert_eq!((tokens.status, &tokens.json()["user"]), (201, &json!("ci")), "{}", tokens.json());
     let access = tokens.json()["access_token"].as_str().unwrap().to_owned();
     assert_eq!(server.with(&access, "GET", "/v1/me").await.json()["user"], "ci");
-    // For an hour, whatever it does.
+    // The session lasts one hour, even if it is refreshed.
     let session = |server: &Server| server.store.state().access.sessions.values().next().unwrap().clone();
     let hour = optimus_common::Span::secs(3600);
     let opened = session(&server);
@@ -208,7 +208,7 @@ async fn a_pipeline_logs_in_by_the_word_of_whoever_runs_it() {
         let answer = come(claims.clone()).await;
         assert_eq!(answer.status, status, "{claims}: {}", answer.json());
     }
-    // People do not log in with it, nor programs with one of people.
+    // Users cannot log in with a provider for programs, nor programs with one for users.
     assert_eq!(Answer::of(server.bare("GET", "/v1/login-options").send().await.unwrap()).await.json(), json!({"providers": []}));
     Answer::of(server.bare("POST", &format!("{PATH}:begin")).send().await.unwrap()).await.problem(404, "OPT-1104");
     assert_eq!(server.put(PATH, &settings(&provider)).await.status, 200);
@@ -233,7 +233,7 @@ async fn a_program_comes_in_once_and_only_if_somebody_lets_it() {
     admit(&key, &code).await.problem(403, "OPT-1103");
     admit(server.token.expose(), &code).await.problem(403, "OPT-1103");
     admit(&access, "3F2A").await.problem(400, "OPT-1101");
-    // What was let in is the program whose secret has this hash, and no other.
+    // An approval applies only to the program whose secret has this hash.
     assert_eq!(admit(&access, secret).await.status, 200);
     come().await.problem(404, "OPT-1104");
     assert_eq!(admit(&access, &code).await.json()["user"], "ana");

@@ -1,4 +1,4 @@
-//! Environments: rules, approval, how two of them differ, and releases that move on.
+//! Environments: rules, approvals, diffs and promotion of releases.
 
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_core::state::{Command, DeploymentStep, Plan};
@@ -13,7 +13,7 @@ async fn put(server: &Server, path: &str, body: Value) -> Answer {
 
 const PROD: &str = "/v1/projects/shop/envs/prod";
 
-/// A file with an overlay, as `optimus deploy` sends it.
+/// Builds a deploy request for staging from a project file with an overlay, as `optimus deploy` would.
 fn staged(run: &str) -> Value {
     let source = format!(
         "project = \"shop\"\n[service.web]\nrun = \"{run}\"\ncopies = 1\n[service.web.env]\nLEVEL = \"debug\"\n\
@@ -31,7 +31,7 @@ fn staged(run: &str) -> Value {
     request
 }
 
-/// As the leader says once its copies are ready.
+/// Marks the deployment as succeeded, as the leader does once its replicas are ready.
 async fn succeed(server: &Server, environment: &str) {
     let state = server.store.state();
     let row = state.workloads.values().find(|w| w.key.environment.as_str() == environment).unwrap();
@@ -58,7 +58,7 @@ async fn an_environment_is_there_from_its_first_deployment_or_made_with_its_rule
     let token = listed["next_page_token"].as_str().unwrap();
     let next = server.get(&format!("/v1/envs?project=shop&page_size=1&page_token={token}")).await.json();
     assert_eq!((next["items"][0]["name"].as_str(), next.get("next_page_token")), (Some("review"), None));
-    // What is used stays, what is not goes.
+    // An environment in use cannot be removed; an unused one can.
     let delete = |path: &'static str| async { Answer::of(server.request("DELETE", path).send().await.unwrap()).await };
     delete(PROD).await.problem(409, "OPT-1109");
     assert_eq!(delete("/v1/projects/shop/envs/review").await.json()["changed"], true);
@@ -73,7 +73,7 @@ async fn an_environment_is_there_from_its_first_deployment_or_made_with_its_rule
 async fn a_deployment_to_a_protected_environment_waits_for_an_approval() {
     let server = upgraded().await;
     put(&server, PROD, json!({"protected": true})).await;
-    // A plan holds, though the time to approve it in begins only with the deployment.
+    // The plan stays valid even though the approval deadline starts only with the deployment.
     let plan = server.post("/v1/plan", &project(&["web"])).await.json();
     assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains("approval"), "{plan}");
     let mut bound = project(&["web"]);
@@ -103,7 +103,7 @@ async fn a_release_moves_on_with_the_overlay_of_where_it_goes() {
         let server = &server;
         async move { server.post(&format!("{PROD}:promote{query}"), &body).await }
     };
-    promote(json!({"from": "staging"}), "").await.problem(409, "OPT-1109"); // not proven yet
+    promote(json!({"from": "staging"}), "").await.problem(409, "OPT-1109"); // no successful deployment yet
     promote(json!({"from": "prod"}), "").await.problem(400, "OPT-1101");
     promote(json!({"from": "staging", "workloads": ["api"]}), "").await.problem(404, "OPT-1104");
     succeed(&server, "staging").await;
@@ -146,7 +146,7 @@ async fn a_release_tells_what_is_no_longer_as_its_file_says() {
         }
     };
     assert_eq!(drift(1).await, Some(vec![]));
-    // By hand: the file stays what it was.
+    // Manual changes leave the project file as it was.
     assert_eq!(server.post(&format!("{web}:scale"), &json!({"copies": 4, "cpu": 0.5})).await.status, 200);
     assert_eq!(drift(2).await.unwrap(), ["copies 1 4", "resources.cpu 0.25 0.5"]);
     assert_eq!(drift(1).await, None, "it is not the one that is wanted");
@@ -194,7 +194,7 @@ async fn all_secrets_are_those_of_where_a_workload_runs() {
     assert_eq!(staging["spec"]["secrets"], json!(["KEY", "URL"]), "LEVEL is a variable of its own");
     succeed(&server, "staging").await;
 
-    // What it had there it needs here too: without that it does not come, and its name is told.
+    // The release needs its staging secrets in prod too. Without them the promotion fails and names the missing one.
     let refused = server.post(&format!("{PROD}:promote"), &json!({"from": "staging"})).await.problem(409, "OPT-2518");
     assert_eq!(refused["detail"], "there is no secret KEY in shop/prod");
     server.get(&format!("{PROD}/workloads/web")).await.problem(404, "OPT-1104");

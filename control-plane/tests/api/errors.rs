@@ -1,4 +1,4 @@
-//! Every error is a problem with a code, a request id and a hint.
+//! Every error is a problem document with a code, a request id and a hint.
 
 use optimus_common::{Bytes, Span};
 use optimus_control_plane::api::BODY_MAX;

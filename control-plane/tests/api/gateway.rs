@@ -1,4 +1,4 @@
-//! What every list and every change can do, versions side by side, and how much may be asked.
+//! Features common to all routes: list options, preconditions, PATCH, API versions, rate limits and compression.
 
 use optimus_control_plane::api::Limits;
 use optimus_core::state::LEVEL;
@@ -20,7 +20,7 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     let masked = ask("fields=workload,spec.resources.cpu&page_size=1").await.json();
     assert_eq!(masked["items"][0], json!({"workload": "api", "spec": {"resources": {"cpu": 0.1}}}));
 
-    // Pages of another order follow each other too, and belong to it.
+    // Pagination also works with `order_by`, and a token is valid only for its order.
     let first = ask("order_by=copies_wanted%20desc&page_size=2").await.json();
     let token = first["next_page_token"].as_str().unwrap();
     let last = ask(&format!("order_by=copies_wanted%20desc&page_size=2&page_token={token}")).await;
@@ -30,7 +30,8 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     }
     ask(&format!("page_size=2&page_token={token}")).await.problem(400, "OPT-1101");
 
-    // Some fields are known without making the items, and say the same: nobody has restarted.
+    // Sorting by cheap fields gives the same order as sorting fully rendered items. `restarts` forces rendering and is
+    // equal for all.
     server.place("web", 0).await;
     let common = ["project", "environment", "workload", "release", "phase", "created_at"];
     let of_workloads = ["copies_wanted", "copies_ready", "updated_at", "revision", "deployment.phase", "deployment.ended_at"];
@@ -38,7 +39,7 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
         let whole = ask(&format!("order_by={field}%20desc,restarts")).await.json();
         assert_eq!(ask(&format!("order_by={field}%20desc")).await.json()["items"], whole["items"], "{field}");
     }
-    // Nor has a deployment a weight.
+    // The same for deployments, where `weight` forces rendering and is always unset.
     server.post(&format!("{WEB}:pause"), &json!({})).await;
     for field in common.into_iter().chain(["ended_at", "paused", "promoted", "asked_by"]) {
         let deployments = async |order: &str| server.get(&format!("/v1/deployments?order_by={field}%20desc{order}")).await.json();
@@ -56,7 +57,7 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     }
     server.get("/v1/nodes?filter=name%20%3D%20host-1&fields=name").await.json()["items"].as_array().unwrap().first().unwrap();
 
-    // A page that is as it was need not be sent again, whatever else has happened.
+    // An unchanged page gets 304, even after unrelated changes.
     let page = ask("fields=workload").await;
     server.post("/v1/join-tokens", &json!({})).await;
     let again = server.request("GET", "/v1/workloads?fields=workload").header("if-none-match", page.header("etag"));
@@ -74,7 +75,7 @@ async fn a_change_of_what_somebody_else_changed_is_refused() {
         let request = server.request("POST", &format!("{WEB}:scale")).header("if-match", tag).json(&json!({"copies": copies}));
         Answer::of(request.send().await.unwrap()).await
     };
-    // What is placed and observed meanwhile does not count.
+    // Placement and observed state do not invalidate the ETag for writes.
     server.place("web", 0).await;
     assert_eq!(scale(4, &seen).await.status, 200);
     scale(5, &seen).await.problem(412, "OPT-1131");
@@ -87,14 +88,14 @@ async fn a_change_of_what_somebody_else_changed_is_refused() {
         }
         Answer::of(request.send().await.unwrap()).await
     };
-    // The first version leaves it open, the second asks for it.
+    // Preconditions are optional in v1 and required in v2.
     assert_eq!(put("/v1/pools/gpu", Some(("if-none-match", "*"))).await.status, 200);
     put("/v1/pools/gpu", Some(("if-none-match", "*"))).await.problem(412, "OPT-1131");
     assert_eq!(put("/v1/pools/gpu", None).await.status, 200);
     put("/v2/pools/gpu", None).await.problem(428, "OPT-1132");
     let tag = server.get("/v2/pools/gpu").await.header("etag").to_owned();
     assert_eq!(put("/v2/pools/gpu", Some(("if-match", &tag))).await.status, 200);
-    // Where there is nothing to match, a condition is not passed over.
+    // A precondition on a route without a revision is rejected, not ignored.
     let nowhere = server.request("POST", "/v1/deploy").header("if-match", "*").json(&crate::support::project(&["web"]));
     Answer::of(nowhere.send().await.unwrap()).await.problem(400, "OPT-1101");
     server.stop().await;
@@ -121,7 +122,7 @@ async fn who_replaces_something_says_what_they_have_seen_of_it() {
         ("/v2/webhooks/bot", hook("kind = node_down"), hook("kind = node_up")),
         ("/v2/projects/shop/envs/prod", json!({"protected": false}), json!({"protected": true})),
     ] {
-        // A user is added with POST.
+        // Users are created with POST, so this one already exists.
         let first = if path.contains("users") { ("if-match", "*") } else { ("if-none-match", "*") };
         let created = send("PUT", path, first, &made).await;
         assert_eq!(created.status, 200, "{path}: {}", created.json_or_text());
@@ -138,7 +139,7 @@ async fn who_replaces_something_says_what_they_have_seen_of_it() {
         assert_eq!(send("DELETE", path, ("if-match", now.header("etag")), &json!({})).await.status, 200, "{path}");
         server.get(path).await.problem(404, "OPT-1104");
     }
-    // A built-in role can be read, but not set.
+    // A built-in role can be read but not changed.
     let viewer = server.get("/v2/roles/viewer").await;
     assert_eq!((viewer.status, &viewer.json()["built_in"]), (200, &json!(true)));
     let taken = send("PUT", "/v2/roles/viewer", ("if-match", viewer.header("etag")), &json!({"permissions": ["view"]})).await;
@@ -200,7 +201,7 @@ async fn what_can_be_replaced_can_be_changed_in_part() {
     patch("/v1/pools/none", ("x-request-id", "r"), &json!({"layout": "spread"})).await.problem(404, "OPT-1104");
     assert_eq!(server.request("PATCH", "/v1/nodes").send().await.unwrap().status(), 405);
 
-    // A retry is known by what was sent, whatever it would be laid over now.
+    // A retry is recognized by the patch as sent, even if the object has changed since.
     let once = json!({"protected": false});
     let first = patch("/v1/projects/shop/envs/prod", ("idempotency-key", "once"), &once).await;
     assert_eq!(patch("/v1/projects/shop/envs/prod", ("x-request-id", "r"), &json!({"maximum": null})).await.status, 200);
@@ -266,7 +267,7 @@ async fn who_asks_too_much_is_told_so_before_and_when() {
     assert!(problem["type"].as_str().unwrap().ends_with("#quota-exceeded"), "{problem}");
     assert!(refused.header("retry-after").parse::<u64>().unwrap() > 0);
     assert_eq!(refused.header("ratelimit-policy"), "\"user\";q=3;w=60");
-    // Who has no credential is not held up by it.
+    // Unauthenticated requests are not affected by the user's limit.
     assert_eq!(Answer::of(server.bare("GET", "/healthz").send().await.unwrap()).await.status, 200);
     server.stop().await;
 }
@@ -302,12 +303,12 @@ async fn a_large_answer_is_made_smaller_for_who_can_read_it_so() {
     let small = Answer::of(ask("/v1/workloads").send().await.unwrap()).await;
     assert_eq!((small.status, small.header("content-encoding"), small.header("vary")), (200, "gzip", "accept-encoding"));
     assert!(small.bytes.starts_with(&[0x1f, 0x8b]) && small.bytes.len() < plain.bytes.len() / 4, "{} bytes", small.bytes.len());
-    // Its tag is that of the same page, and good for the same things.
+    // The weak ETag identifies the same page and works with `If-None-Match`.
     assert_eq!(small.header("etag"), format!("W/{}", plain.header("etag")));
     let known = ask("/v1/workloads").header("if-none-match", small.header("etag"));
     assert_eq!(Answer::of(known.send().await.unwrap()).await.status, 304);
     assert_eq!(Answer::of(ask("/v1/version").send().await.unwrap()).await.header("content-encoding"), "", "not worth it");
-    // What was just made may hold a credential.
+    // A 201 response may contain a credential, so it is not compressed.
     let made = server.request("POST", "/v1/login-codes").header("accept-encoding", "gzip").json(&json!({}));
     assert_eq!(Answer::of(made.send().await.unwrap()).await.header("content-encoding"), "");
     server.stop().await;

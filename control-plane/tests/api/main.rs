@@ -1,4 +1,4 @@
-//! The REST API as its users meet it: over TLS, through a client that knows nothing of the server.
+//! Black-box tests of the REST API, over TLS and with a generic HTTP client.
 #![allow(clippy::unwrap_used)]
 
 mod access;

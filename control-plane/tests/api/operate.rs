@@ -1,4 +1,4 @@
-//! Jobs and their runs; labels, drains and rebalancing.
+//! Jobs and their runs; node labels, drains and rebalancing.
 
 use optimus_common::join_token::Role;
 use optimus_common::{Span, TokenId};
@@ -9,7 +9,7 @@ use crate::support::{Answer, Server, key, project, spec, start};
 
 const JOB: &str = "/v1/projects/shop/envs/prod/workloads/report";
 
-/// A cluster that understands all commands.
+/// Starts a server whose cluster version supports all commands.
 pub async fn upgraded() -> Server {
     let server = start().await;
     let facts = ServerFacts { name: "s".into(), address: String::new(), api: String::new(), version: String::new(), level: LEVEL };
@@ -111,14 +111,14 @@ async fn a_node_is_labelled_pooled_cordoned_and_drained() {
     assert_eq!(server.post("/v1/nodes/host-1:pool", &json!({"pool": "batch"})).await.json()["pool"], "batch");
     assert_eq!(server.post("/v1/nodes/host-1:cordon", &json!({})).await.json()["cordoned"], true);
     assert_eq!(server.post("/v1/nodes/host-1:uncordon", &json!({})).await.json()["cordoned"], false);
-    // Several in one step; what is left out stays.
+    // Change several fields at once. Omitted fields keep their values.
     let patch = async |body: Value| Answer::of(server.request("PATCH", "/v1/nodes/host-1").json(&body).send().await.unwrap()).await;
     let node = patch(json!({"labels": {"zone": null, "disk": "ssd"}, "cordoned": true})).await.json();
     assert_eq!((&node["labels"]["zone"], &node["labels"]["disk"]), (&json!(null), &json!("ssd")), "{node}");
     assert_eq!((&node["pool"], &node["cordoned"]), (&json!("batch"), &json!(true)));
     patch(json!({"labels": {"no space": "b"}})).await.problem(422, "OPT-1101");
     assert_eq!(patch(json!({"labels": {"zone": "b"}, "cordoned": false})).await.json()["cordoned"], false);
-    // What names no pool is not placed in this one.
+    // Return the node to the default pool, since workloads that name no pool are only placed there.
     assert_eq!(server.post("/v1/nodes/host-1:pool", &json!({"pool": "default"})).await.json()["pool"], "default");
     server.deploy(&["web"]).await;
     server.place("web", 0).await;

@@ -1,4 +1,4 @@
-//! Users, roles, keys and sessions, and what somebody tries who has none.
+//! Users, roles, API keys and sessions, and attempts to get in without them.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use crate::support::{Answer, DEADLINE, Server, WEB, project, start};
 
 pub const PASSWORD: &str = "correct horse battery staple";
 
+/// Starts a server whose cluster version supports all commands.
 pub async fn fresh() -> Server {
     start().await.upgraded().await
 }
@@ -23,7 +24,7 @@ impl Server {
         Answer::of(self.request("PUT", path).json(body).send().await.unwrap()).await
     }
 
-    /// Somebody with these roles: `(role, project, environment)`.
+    /// Adds a user with these role bindings: `(role, project, environment)`.
     pub async fn user(&self, name: &str, roles: &[(&str, Option<&str>, Option<&str>)]) {
         assert_eq!(self.post("/v1/users", &json!({"name": name, "password": PASSWORD})).await.status, 201);
         for (role, project, environment) in roles {
@@ -68,7 +69,7 @@ fn filled(path: &str, project: &str) -> String {
     path.replace(['{', '}'], "")
 }
 
-/// Refused for who asks, and not for what is asked.
+/// Returns whether the request failed authentication or authorization, as opposed to validation.
 fn is_denied(answer: &Answer) -> bool {
     let hidden = || answer.status == 404 && String::from_utf8_lossy(&answer.bytes).contains("you may not know of it");
     answer.status == 401 || answer.status == 403 || hidden()
@@ -85,7 +86,7 @@ async fn every_route_is_open_to_whom_a_role_opens_it_and_to_nobody_else() {
             let key = server.key_of(&name, json!({})).await;
             for route in table().iter().filter(|route| route.permission != Permission::Public) {
                 let Route { method, path, permission, place, .. } = route;
-                // A link is the admin token's, whoever asks.
+                // Only the admin token may create login links, regardless of role.
                 if *path == "/v1/login-codes" {
                     assert_eq!(server.with(&key, "POST", path).await.status, 403);
                     continue;
@@ -134,7 +135,7 @@ async fn what_is_listed_is_what_one_may_see() {
     for route in
         table().iter().filter(|route| route.place == Place::Rows && route.method == http::Method::GET && route.path != "/v1/openapi.json")
     {
-        // The stream is asked of each of its channels.
+        // The stream is authorized per channel.
         if route.path.contains('{') || route.path == "/v1/stream" {
             continue;
         }
@@ -152,20 +153,20 @@ async fn what_is_listed_is_what_one_may_see() {
     for (who, copies) in [(&eve, 0), (&ana, 3)] {
         assert_eq!(server.with(who, "GET", "/v2/fleet/summary").await.json()["copies_wanted"], copies);
     }
-    // By id, what is not hers is not there.
+    // A hidden object requested by id looks the same as a missing one.
     let id = server.get("/v1/deployments").await.json()["items"][0]["id"].as_str().unwrap().to_owned();
     let unknown = server.with(&eve, "GET", "/v1/deployments/018f0000-0000-7000-8000-000000000000").await;
     let hidden = server.with(&eve, "GET", &format!("/v1/deployments/{id}")).await;
     assert_eq!((hidden.status, hidden.json()["title"].clone()), (404, unknown.json()["title"].clone()));
     assert_eq!(server.with(&ana, "GET", &format!("/v1/deployments/{id}")).await.status, 200);
-    // What a body names is checked as what a path names.
+    // A scope named in the body is checked like one in the path.
     for path in ["/v1/deploy", "/v1/plan"] {
         let answer = Answer::of(server.bare("POST", path).bearer_auth(&eve).json(&project(&["web"])).send().await.unwrap()).await;
         answer.problem(404, "OPT-1104");
         let answer = Answer::of(server.bare("POST", path).bearer_auth(&ana).json(&project(&["web"])).send().await.unwrap()).await;
         answer.problem(403, "OPT-1103");
     }
-    // The other environment, from which something is brought or with which one is compared, as well.
+    // The other environment of a promotion or diff is checked too.
     server.user("dan", &[("developer", Some("shop"), Some("dev"))]).await;
     let dan = server.key_of("dan", json!({})).await;
     let taking = server.bare("POST", "/v1/projects/shop/envs/dev:promote").bearer_auth(&dan).json(&json!({"from": "prod"}));
@@ -187,7 +188,7 @@ async fn a_refresh_token_that_was_copied_ends_the_session_and_a_lost_answer_does
     assert_ne!(first, second);
     assert_eq!(next(&server.tokens(json!({"refresh_token": first})).await), second, "the same again: the answer was lost");
     let third = next(&server.tokens(json!({"refresh_token": second})).await);
-    // Now whoever has the first has it from somewhere else, or lost the race against whoever has.
+    // Presenting the first token now means that it was stolen, either by this client or by the one that used it first.
     server.tokens(json!({"refresh_token": first})).await.problem(401, "OPT-1102");
     server.tokens(json!({"refresh_token": third})).await.problem(401, "OPT-1102");
     server.with(&access, "GET", "/v1/status").await.problem(401, "OPT-1102");
@@ -213,7 +214,7 @@ async fn what_is_revoked_is_refused_at_once() {
     assert_eq!(server.get(&format!("/v1/keys/{id}")).await.json()["user"], "ana");
     assert_eq!(Answer::of(server.request("DELETE", &format!("/v1/keys/{id}")).send().await.unwrap()).await.status, 200);
     assert_eq!(ask(&key).await, 401);
-    // A role that is taken away, a user that is disabled, another password.
+    // The same for a removed role binding, a password change and a disabled user.
     let (access, _) = server.log_in("ana").await;
     let binding = server.get("/v1/bindings").await.json()["items"][0]["id"].as_str().unwrap().to_owned();
     assert_eq!(Answer::of(server.request("DELETE", &format!("/v1/bindings/{binding}")).send().await.unwrap()).await.status, 200);
@@ -236,7 +237,7 @@ async fn without_a_leader_only_the_servers_own_host_is_served() {
     refused.problem(503, "OPT-1110");
     assert!(!refused.header("retry-after").is_empty());
     assert_eq!(server.get(stale).await.status, 200, "the admin token, by loopback");
-    // Root needs no credential, and whatever else comes along does not count.
+    // Root needs no credential, and any credential that it sends is ignored.
     let root = async |method: &str, path: &str| {
         let request = server.root.request(method.parse().unwrap(), format!("http://localhost{path}")).bearer_auth(&key);
         Answer::of(request.send().await.unwrap()).await
@@ -286,7 +287,7 @@ async fn forged_credentials_are_worth_nothing() {
     ] {
         assert_eq!(server.with(&forged, "GET", "/v1/workloads").await.status, 401, "{forged}");
     }
-    // Nor does it matter how the path is written.
+    // Encoded or non-canonical paths do not bypass authorization.
     server.user("eve", &[("viewer", Some("blog"), None)]).await;
     let eve = server.key_of("eve", json!({})).await;
     assert_eq!(server.deploy(&["web"]).await.status, 200);
@@ -313,8 +314,8 @@ async fn passwords_are_guessed_slowly_and_unknown_users_take_as_long() {
         server.tokens(json!({"user": user, "password": "wrong wrong wrong"})).await.problem(401, "OPT-1102");
         began.elapsed()
     };
-    // The shortest of each, in turns: the machine may have other work now and then. If that is not enough, of some more, but fewer
-    // than are slowed down.
+    // Alternate and take the minimum of each, since the machine may be busy at times. Take more samples if needed, but
+    // stay below the throttling limit.
     let (mut known, mut unknown) = (Duration::MAX, Duration::MAX);
     let alike = |known: Duration, unknown: Duration| unknown > known / 3 && known > unknown / 3;
     for n in 0..8 {
@@ -334,7 +335,7 @@ async fn passwords_are_guessed_slowly_and_unknown_users_take_as_long() {
         }
     }
     assert!(slowed.expect("guessing was never slowed down").header("retry-after").parse::<u64>().unwrap() >= 1);
-    // Others, and what ana has already, go on.
+    // Other users, and ana's existing sessions, are not affected.
     server.user("ben", &[]).await;
     server.log_in("ben").await;
     for (password, status) in [("short", 422), ("aaaaaaaaaaaaaaaa", 422)] {
@@ -361,17 +362,17 @@ async fn nobody_gives_more_than_he_has() {
     assert_eq!(ask(&kim, "PUT", "/v1/roles/keeper", json!({"permissions": ["access", "view", "admin"]})).await, 403);
     assert_eq!(ask(&kim, "PUT", "/v1/users/root", json!({"password": PASSWORD})).await, 403, "as root he could do everything");
     assert_eq!(ask(&kim, "DELETE", "/v1/users/root", json!({})).await, 403);
-    // An admin of a project hands out roles in it, and nowhere else.
+    // A project's admin can bind roles in that project only.
     assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", Some("shop"))).await, 200);
     assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", Some("blog"))).await, 404);
     assert_eq!(ask(&lee, "POST", "/v1/bindings", bind("developer", None)).await, 403);
     assert_eq!(server.with(&lee, "GET", "/v1/bindings").await.json()["items"].as_array().unwrap().len(), 2);
-    // A server that joins is handed the root key.
+    // A joining server receives the root key, so its token requires admin.
     server.user("ops", &[("operator", None, None)]).await;
     let ops = server.key_of("ops", json!({})).await;
     assert_eq!(ask(&ops, "POST", "/v1/join-tokens", json!({"role": "agent"})).await, 201);
     assert_eq!(ask(&ops, "POST", "/v1/join-tokens", json!({"role": "server"})).await, 403);
-    // And why.
+    // The access check explains a denial.
     let why = server.get("/v1/access:check?user=lee&permission=deploy&project=blog").await.json();
     assert_eq!((why["allowed"].clone(), why["reason"].as_str().unwrap()), (json!(false), "lee may `deploy` in shop, which is not blog"));
     server.stop().await;
@@ -452,7 +453,7 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
     }
     let text = serde_json::to_string(&rows).unwrap();
     assert!(!text.contains(PASSWORD) && !text.contains("opt_key_"));
-    // Signed by the cluster, the end of the log tells whether another copy of it is the same.
+    // The signed head shows whether another copy of the log is identical.
     let end = server.get("/v1/audit/head").await.json();
     let keys = Answer::of(server.bare("GET", "/.well-known/jwks.json").send().await.unwrap()).await.json();
     let head = optimus_control_plane::auth::jwt::verify_head(end["signed"].as_str().unwrap(), &keys).unwrap();
@@ -461,7 +462,7 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
     server.stop().await;
 }
 
-/// Nobody comes by more than he has through somebody who is disabled, or a word in the request.
+/// Neither a disabled user nor a request parameter allows privilege escalation or bypasses the audit log.
 #[tokio::test]
 async fn no_way_round_leads_to_more_or_past_the_audit_log() {
     let server = fresh().await;
@@ -484,7 +485,7 @@ async fn no_way_round_leads_to_more_or_past_the_audit_log() {
     };
     assert_eq!((set(true).await, set(false).await), (403, 200));
 
-    // What is not rehearsed is told, whatever the request calls it.
+    // A route without dry-run support is audited even if the request sets `dry_run`.
     assert_eq!(server.post("/v1/keys?dry_run=true", &json!({"label": "quiet", "user": "eve"})).await.status, 201);
     let told = async || {
         let rows = server.get("/v1/audit?after=0&page_size=1000").await.json()["items"].as_array().unwrap().clone();
@@ -496,7 +497,7 @@ async fn no_way_round_leads_to_more_or_past_the_audit_log() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    // The answer to a removal was lost: asked again, it is the same.
+    // Retrying a removal whose response was lost returns the same result.
     let remove = async || {
         let request = server.request("DELETE", "/v1/users/eve").header("idempotency-key", "once");
         Answer::of(request.send().await.unwrap()).await.status

@@ -1,4 +1,4 @@
-//! Quotas, pools and volumes; what a node and a copy hold.
+//! Quotas, pools and volumes, and the resources that nodes and replicas hold.
 
 use optimus_common::protocol::DeviceGroup;
 use optimus_core::state::Command;
@@ -98,10 +98,10 @@ async fn a_volume_shows_its_holders_and_is_not_removed_while_it_is_used() {
     assert_eq!(server.get("/v1/nodes/host-1").await.json()["volumes"], json!(["shop/prod/data"]));
     let refused = delete(&server, path).await.problem(409, "OPT-1109");
     assert!(refused["detail"].as_str().unwrap().contains("shop/prod/web-0"), "{refused}");
-    // A stopped workload still asks for it.
+    // A stopped workload still requests the volume.
     server.post("/v1/projects/shop/envs/prod/workloads/web:stop", &json!({})).await;
     delete(&server, path).await.problem(409, "OPT-1109");
-    // Another of the same name elsewhere is not in its way.
+    // A volume with the same name in another environment is independent.
     let other = "/v1/projects/shop/envs/dev/volumes/data";
     put(&server, other, json!({"node": "host-1"})).await;
     assert_eq!(delete(&server, other).await.json()["changed"], true);
@@ -129,7 +129,7 @@ async fn nobody_is_told_that_files_are_deleted_when_they_may_not_be() {
     let path = "/v1/projects/shop/envs/prod/volumes/data";
     let with_files = format!("{path}?files=true");
     assert_eq!(put(&server, path, json!({"node": "host-1"})).await.status, 200);
-    // No agent answers here. A client repeats by itself what it is told to try again.
+    // No agent responds here. The error must not be retryable, because clients retry automatically.
     for _ in 0..2 {
         let request = server.request("DELETE", &with_files).header("idempotency-key", "a");
         let refused = Answer::of(request.send().await.unwrap()).await;
@@ -137,7 +137,7 @@ async fn nobody_is_told_that_files_are_deleted_when_they_may_not_be() {
         assert_eq!(refused.header("retry-after"), "");
     }
     server.get(path).await.problem(404, "OPT-1104");
-    // Nor can one that is gone for good.
+    // The files on a removed node cannot be deleted either.
     assert_eq!(put(&server, path, json!({"node": "host-1"})).await.status, 200);
     server.store.propose(Command::RemoveNode { node: NODE }).await.unwrap();
     delete(&server, &with_files).await.problem(409, "OPT-1109");

@@ -1,4 +1,4 @@
-//! An identity provider that says whatever a test wants it to.
+//! A fake OIDC identity provider whose tokens are controlled by the test.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,17 +13,17 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 struct Says {
-    /// Those it publishes, by name; the last one signs.
+    /// The published keys, by id. The last one signs.
     keys: Vec<(String, EcdsaKeyPair)>,
-    /// Another's.
+    /// A key that is not published, for forged tokens.
     stranger: EcdsaKeyPair,
-    /// The claims of the next ID token, over those that would be right.
+    /// Overrides for the valid claims of the next ID token.
     claims: Value,
-    /// Over the header that would be right.
+    /// Overrides for the valid header.
     header: Value,
-    /// Signed by another key than the published one.
+    /// Whether to sign with the unpublished key.
     forged: bool,
-    /// What it was asked at its token endpoint: the `Authorization` and the form.
+    /// The `Authorization` header and form body of each request to the token endpoint.
     asked: Vec<(String, String)>,
 }
 
@@ -50,7 +50,7 @@ fn pair() -> EcdsaKeyPair {
     EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap()
 }
 
-/// As a provider publishes it.
+/// Returns the public key as a JWK.
 fn published((name, pair): &(String, EcdsaKeyPair)) -> Value {
     let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
     json!({"kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": name, "x": b64(x), "y": b64(y)})
@@ -97,7 +97,7 @@ fn answer(issuer: &str, says: &mut Says, path: &str, authorization: String, form
 
 impl Provider {
     pub async fn start() -> Self {
-        // The server asks it with what `optimus` installs at its start.
+        // The server's OIDC client needs the crypto provider that `optimus` installs at startup.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
@@ -137,19 +137,19 @@ impl Provider {
         Provider { issuer, ca_pem: cert.pem(), says, task }
     }
 
-    /// What the next token says: over what would be right, but for the nonce, which only the test knows.
+    /// Sets overrides for the next token. The defaults are valid except for the nonce, which only the test knows.
     pub fn say(&self, claims: Value, header: Value, forged: bool) {
         let mut says = self.says.lock().unwrap();
         (says.claims, says.header, says.forged) = (claims, header, forged);
     }
 
-    /// A token for a program, as a pipeline gets one.
+    /// Issues a token for a program, like one that a CI pipeline receives.
     pub fn token(&self, claims: Value) -> String {
         self.say(claims, Value::Null, false);
         self.says.lock().unwrap().token(&self.issuer)
     }
 
-    /// Another key takes the place of those there are.
+    /// Replaces all published keys with a new one.
     pub fn rotate(&self) {
         let mut says = self.says.lock().unwrap();
         let name = format!("k{}", says.keys.len() + 1);

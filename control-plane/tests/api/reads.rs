@@ -26,7 +26,7 @@ async fn pages_hold_every_workload_once() {
         assert_eq!(seen, names, "pages of {size}");
         assert_eq!(pages, names.len().div_ceil(size));
     }
-    // A workload that comes in between shifts nothing; a token goes with its filter only.
+    // A workload added between pages shifts nothing, and a token is valid only with its filter.
     let page = server.get("/v1/workloads?page_size=60").await.json();
     let token = page["next_page_token"].as_str().unwrap();
     server.deploy(&["a-new-one"]).await;
@@ -77,7 +77,7 @@ async fn copies_are_listed_and_found_by_name_and_id() {
         assert_eq!(explained.json()["workload"]["workload"], "web", "{}", explained.json());
     }
     assert_eq!(server.get(&format!("{WEB}:explain")).await.status, 200);
-    // Of another workload: not here.
+    // An allocation is not found under another workload.
     server.get(&format!("/v1/projects/shop/envs/prod/workloads/api/allocations/{}", ids[1])).await.problem(404, "OPT-1104");
     server.stop().await;
 }
@@ -173,7 +173,7 @@ async fn a_spec_reads_back_as_sent() {
     let workload = server.get(WEB).await.json();
     assert_eq!(workload["spec"]["run"], spec()["run"]);
     assert_eq!(workload["workload"], key("web").workload.as_str());
-    // Its id does as well as its name, where it is.
+    // The workload's id works like its name, but only within its environment.
     let id = workload["id"].as_str().unwrap();
     assert_eq!(server.get(&format!("/v1/projects/shop/envs/prod/workloads/{id}")).await.json(), workload);
     server.get(&format!("/v1/projects/shop/envs/dev/workloads/{id}")).await.problem(404, "OPT-1104");

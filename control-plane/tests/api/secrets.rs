@@ -1,4 +1,4 @@
-//! Secrets: what can be told of them, and that their values cannot.
+//! Secrets: their metadata is readable, and their values never are.
 
 use serde_json::{Value, json};
 

@@ -19,7 +19,7 @@ type Tls = tokio_rustls::client::TlsStream<TcpStream>;
 struct Socket(WebSocketStream<Tls>);
 
 impl Socket {
-    /// Opens a stream with these headers; the status if it is refused.
+    /// Opens a stream with these headers. Returns the HTTP status if the upgrade is rejected.
     async fn open(server: &Server, query: &str, headers: &[(&'static str, &str)]) -> Result<Socket, u16> {
         let mut request = format!("wss://localhost:{}/v1/stream{query}", server.address.port()).into_client_request().unwrap();
         for (name, value) in headers {
@@ -32,7 +32,7 @@ impl Socket {
         }
     }
 
-    /// A stream that has said hello.
+    /// Opens a stream and completes the `hello` handshake.
     async fn greeted(server: &Server, hello: Value) -> Socket {
         let bearer = format!("Bearer {}", server.token.expose());
         let mut socket = Socket::open(server, "", &[("authorization", &bearer), ("sec-websocket-protocol", PROTOCOL)]).await.unwrap();
@@ -55,7 +55,7 @@ impl Socket {
         }
     }
 
-    /// Subscribes; gives how it begins, and what comes first unless it is live.
+    /// Subscribes to a channel and returns the subscription's mode and `seq`.
     async fn sub(&mut self, channel: &str, since: Value) -> (Mode, u64) {
         self.say(json!({"type": "sub", "channel": channel, "since": since})).await;
         match self.next().await {
@@ -64,14 +64,14 @@ impl Socket {
         }
     }
 
-    /// The keys of the next frame, and its `seq`.
+    /// Returns the item keys and the `seq` of the next frame.
     async fn keys(&mut self) -> (Vec<String>, u64) {
         loop {
             match self.next().await {
                 FromServer::Snap { items, seq, .. } | FromServer::Ev { items, seq, .. } => {
                     return (items.into_iter().map(|i| i.key).collect(), seq);
                 }
-                // A slow machine takes longer than it is until the next one.
+                // On a slow machine, a heartbeat may arrive first.
                 FromServer::Bookmark { .. } => {}
                 other => panic!("{other:?}"),
             }
@@ -94,12 +94,12 @@ async fn a_channel_begins_with_everything_and_goes_on_with_what_changes() {
     let (keys, seq) = socket.keys().await;
     assert_eq!((keys, seq), (vec!["shop/prod/web".to_owned()], server.store.state().index));
 
-    // One workload with its copies.
+    // One workload with its replicas.
     socket.sub("service/shop/prod/web", json!("snapshot")).await;
     let keys = socket.keys().await.0;
     assert!(keys.len() == 2 && keys[0] == "workload" && keys[1].starts_with("allocation/"), "{keys:?}");
 
-    // What is no channel, or not there, is said.
+    // Unknown channels, missing objects and duplicate subscriptions are errors.
     for (channel, code) in [("servces", "OPT-1104"), ("service/shop/prod/wob", "OPT-1104"), ("services", "OPT-1109")] {
         socket.say(json!({"type": "sub", "channel": channel})).await;
         match socket.next().await {
@@ -119,7 +119,7 @@ async fn a_reader_goes_on_where_it_was_without_loss_or_repeat() {
     server.deploy(&["api", "web"]).await;
     let before = server.store.state().index;
     let mut socket = Socket::greeted(&server, hello()).await;
-    // The hub knows only what changed since it began; before that is a gap, and then everything.
+    // Events come from the state, so they can be replayed from before the hub started.
     assert_eq!(socket.sub("events", json!({"epoch": 0, "seq": 0})).await, (Mode::Replayed, 0));
     let (events, _) = socket.keys().await;
     assert_eq!(events.len(), server.store.state().events.len());
@@ -135,7 +135,7 @@ async fn a_reader_goes_on_where_it_was_without_loss_or_repeat() {
     assert_eq!(socket.sub("services", json!({"epoch": 0, "seq": middle})).await, (Mode::Replayed, middle));
     assert_eq!(socket.keys().await.0, ["shop/prod/api"], "web had not changed since");
 
-    // Another history: what was seen may never have happened.
+    // A position from another epoch may refer to changes that never happened.
     socket.say(json!({"type": "sub", "channel": "nodes", "since": {"epoch": 3, "seq": 3_000_000_001_u64}})).await;
     assert!(matches!(socket.next().await, FromServer::Subscribed { mode: Mode::Snapshot, .. }));
     assert!(matches!(socket.next().await, FromServer::Gap { reason: GapReason::EpochChanged, .. }));
@@ -183,7 +183,7 @@ async fn strangers_and_foreign_pages_get_no_stream() {
     assert_eq!(open("", &[("authorization", &bearer)]).await, Err(426), "no subprotocol");
     server.get("/v1/stream").await.problem(426, "OPT-1101");
 
-    // With a browser's cookie, only from a page of ours.
+    // A session cookie works only with this server's Origin.
     let code = server.post("/v1/login-codes", &json!({})).await.json()["code"].as_str().unwrap().to_owned();
     let origin = format!("https://localhost:{}", server.address.port());
     let login = server.bare("POST", "/v1/sessions").header("origin", &origin).json(&json!({ "code": code }));
@@ -191,7 +191,7 @@ async fn strangers_and_foreign_pages_get_no_stream() {
     assert_eq!(open("", &[protocol, ("cookie", &cookie)]).await, Err(403));
     assert_eq!(open("", &[protocol, ("cookie", &cookie), ("origin", &origin)]).await, Ok(()));
 
-    // A ticket opens one.
+    // A ticket opens exactly one stream.
     let ticket = server.post("/v1/stream-tickets", &json!({})).await;
     assert_eq!(ticket.status, 201);
     let query = format!("?ticket={}", ticket.json()["ticket"].as_str().unwrap());
@@ -225,14 +225,14 @@ async fn a_reader_that_stalls_gets_each_thing_once_as_it_is_then() {
     let mut socket = Socket::greeted(&server, hello()).await;
     socket.sub("service/shop/prod/web", json!("snapshot")).await;
     let (_, first) = socket.keys().await;
-    // More than the server and the network between hold for it, while it reads nothing.
+    // Produce more changes than the server and the network buffer while the client reads nothing.
     let mut at = first;
     for copies in 0..400 {
         at = server.post("/v1/projects/shop/envs/prod/workloads/web:scale", &json!({"copies": 1 + copies % 2})).await.json()["index"]
             .as_u64()
             .unwrap();
     }
-    // However it was cut into frames, it ends with the newest, and nothing is told twice.
+    // However the changes are split into frames, the last has the latest state and no frame repeats an item.
     let mut last = first;
     while last < at {
         let (keys, seq) = socket.keys().await;
@@ -253,7 +253,7 @@ async fn who_leaves_in_the_middle_of_an_output_takes_no_place_any_more() {
     assert_eq!(socket.keys().await.0, ["line"]);
     assert_eq!(server.get(&format!("{WEB}/logs")).await.status, 503, "the only place is taken");
 
-    // It prints on until nothing between it and a client that reads no more can hold another line.
+    // Write logs until every buffer between the replica and the stalled client is full.
     let sender = server.agents.open.lock().unwrap()[0].1.clone();
     let long = "x".repeat(256 << 10);
     let mut at = 2000;
@@ -300,7 +300,7 @@ async fn a_reader_may_ask_to_be_told_less_often() {
 async fn what_is_no_longer_kept_is_a_gap() {
     let server = start().await;
     server.memory.edit(|state| {
-        // As if more had happened than is kept.
+        // Simulate more events than are retained.
         let row = state.events.get_min().unwrap().1.clone();
         for n in 0..EVENTS_KEPT as u32 {
             state.events.insert((100, n), row.clone());

@@ -1,4 +1,4 @@
-//! What can be asked of a deployment.
+//! Deployment actions, operations, plans and router endpoints.
 
 use optimus_common::{DeploymentId, Reason};
 use optimus_core::state::{Command, DeploymentStep, LEVEL, Plan, ServerFacts};
@@ -8,7 +8,7 @@ use crate::support::{Server, key, project, start};
 
 const WEB: &str = "/v1/projects/shop/envs/prod/workloads/web";
 
-/// As a cluster whose servers all understand this build's commands.
+/// Starts a server whose cluster version supports all commands of this build.
 async fn start_raised() -> Server {
     let server = start().await;
     let facts = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
@@ -27,7 +27,7 @@ async fn a_deployment_is_paused_resumed_and_called_off() {
     assert_eq!(server.post(&format!("{WEB}:pause"), &json!({})).await.json()["changed"], false);
     let resumed = server.post(&format!("{WEB}:resume"), &json!({})).await.json();
     assert_eq!(resumed["deployment"].get("paused"), None, "{resumed}");
-    // A first rolling deployment has nothing to promote and nothing before it.
+    // A first rolling deployment has nothing to promote and no previous release.
     server.post(&format!("{WEB}:promote"), &json!({})).await.problem(409, "OPT-1109");
     server.post(&format!("{WEB}:rollback"), &json!({})).await.problem(409, "OPT-1109");
     server.post(&format!("{WEB}:rollback"), &json!({"to": 9})).await.problem(404, "OPT-1104");
@@ -39,7 +39,7 @@ async fn a_deployment_is_paused_resumed_and_called_off() {
     server.stop().await;
 }
 
-/// Who asked for them waits for the copies, and not for a deployment that is over.
+/// The client should wait for the new replicas, not for a deployment that has already ended.
 #[tokio::test]
 async fn more_copies_beside_a_release_that_failed_are_no_deployment() {
     let server = start_raised().await;
@@ -61,7 +61,7 @@ async fn more_copies_beside_a_release_that_failed_are_no_deployment() {
     server.stop().await;
 }
 
-/// Whoever waits for long work need not know what it is.
+/// A client can wait for an operation without knowing its kind.
 #[tokio::test]
 async fn long_work_is_one_list_and_called_off_by_its_id() {
     let server = start_raised().await;
@@ -95,7 +95,7 @@ async fn what_is_asked_wrongly_is_told() {
     server.stop().await;
 }
 
-/// Servers of an older build would not understand it.
+/// Servers running an older build would not understand the command.
 #[tokio::test]
 async fn before_every_server_understands_it_nothing_is_steered() {
     let server = start().await;
@@ -115,7 +115,7 @@ async fn a_plan_changes_nothing_and_a_deploy_bound_to_it_does_that_or_refuses() 
     bound["if_plan"] = plan["digest"].clone();
     let answer = server.post("/v1/deploy", &bound).await;
     assert_eq!(answer.status, 200, "{}", answer.json());
-    // Now it would do something else: nothing.
+    // The same deploy would now change nothing, which differs from the plan.
     server.post("/v1/deploy", &bound).await.problem(409, "OPT-1109");
     let revision = server.get(WEB).await.json()["revision"].as_u64().unwrap();
     let mut bound = project(&["web"]);
@@ -126,7 +126,7 @@ async fn a_plan_changes_nothing_and_a_deploy_bound_to_it_does_that_or_refuses() 
     server.stop().await;
 }
 
-/// As somebody does who has a browser and no command line.
+/// This is the flow of a user who has a browser but no CLI.
 #[tokio::test]
 async fn the_text_of_a_project_file_is_read_planned_and_deployed() {
     let server = start_raised().await;
@@ -140,7 +140,7 @@ async fn the_text_of_a_project_file_is_read_planned_and_deployed() {
     assert_eq!(server.get(&format!("{WEB}/releases/1")).await.json()["source"], source);
     let more = server.post("/v1/project-files:read", &ask(&source.replace('2', "3"))).await.json();
     assert_eq!((more.get("warnings"), &more["request"]["workloads"]["web"]["copies"]), (None, &json!(3)), "{more}");
-    // What is wrong is told with its line.
+    // Errors include the line number.
     let problem = server.post("/v1/project-files:read", &ask("name = \"web\"\ncopis = 2\n")).await.problem(422, "OPT-1001");
     assert!(problem["detail"].as_str().unwrap().contains("optimus.toml:2"), "{problem}");
     server.stop().await;

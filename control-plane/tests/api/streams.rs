@@ -13,7 +13,7 @@ use crate::support::{Answer, DEADLINE, Output, Server, WEB, chunk, start, until_
 async fn every_list_can_wait_for_its_change() {
     let server = crate::people::fresh().await;
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
-    // What happens elsewhere does not wake it, neither before it was asked nor after.
+    // Unrelated changes do not wake the poll, whether they happen before or after the request.
     server.deploy(&["web"]).await;
     let began = Instant::now();
     let waiting = tokio::spawn(server.request("GET", &format!("/v1/nodes?index={index}&wait=300ms")).send());
@@ -31,14 +31,14 @@ async fn every_list_can_wait_for_its_change() {
         let answer = Answer::of(answer.await.unwrap().unwrap()).await;
         assert_eq!(answer.json()["items"][0]["layout"], "bin-pack", "{}", answer.json());
     }
-    // Whoever comes late gets it at once.
+    // A poll with an outdated index returns immediately.
     assert_eq!(server.get(&format!("/v1/pools?index={index}&wait=30s")).await.json()["items"][0]["layout"], "bin-pack");
     server.get("/v1/pools?wait=1s").await.problem(400, "OPT-1101");
     server.get("/v1/pools/default?index=1").await.problem(400, "OPT-1101");
     server.stop().await;
 }
 
-/// Changes the state without a pause: while one is looked at there is the next.
+/// Changes the state continuously, so that a newer state is always available.
 fn keep_busy(server: &Server) -> tokio::task::JoinHandle<()> {
     let store = server.store.clone();
     tokio::spawn(async move {
@@ -86,14 +86,14 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     let id = deployment["id"].as_str().unwrap();
     let index = server.store.state().index;
 
-    // Nothing of it changes, though something else does: it answers at its time.
+    // Only another workload changes, so the poll returns at its timeout.
     let began = Instant::now();
     let path = format!("/v1/deployments/{id}?index={index}&wait=700ms");
     let (quiet, _) = tokio::join!(server.get(&path), server.place("api", 0));
     assert_eq!(quiet.status, 200);
     assert!(began.elapsed() >= Duration::from_millis(700), "woke for another workload's copy");
 
-    // A copy of it comes: it answers at once.
+    // One of its replicas is placed, so the poll returns immediately.
     let index = server.store.state().index;
     let waiting = tokio::spawn(server.request("GET", &format!("/v1/deployments/{id}?index={index}&wait=30s")).send());
     let waiting_list = tokio::spawn(server.request("GET", &format!("/v1/workloads?index={index}&wait=30s")).send());
@@ -107,12 +107,12 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     server.post(&format!("{WEB}:scale"), &json!({"copies": 9})).await;
     assert_eq!(waiting_list.await.unwrap().unwrap().status(), 200);
 
-    // What changed before the question is answered at once.
+    // A change from before the request is returned immediately.
     let began = Instant::now();
     assert_eq!(server.get(&format!("{WEB}?index={index}&wait=30s")).await.status, 200);
     assert!(began.elapsed() < Duration::from_secs(5));
 
-    // By tag.
+    // Long polling by ETag.
     let tag = server.get(WEB).await.header("etag").to_owned();
     let waiting = tokio::spawn(server.request("GET", &format!("{WEB}?wait=30s")).header("if-none-match", &tag).send());
     until_waiting(&server, 1).await;
@@ -134,7 +134,7 @@ async fn events_come_as_pages_and_as_a_stream() {
     assert!(events.is_sorted_by_key(|event| (event["index"].as_u64(), event["n"].as_u64())));
     let newest = server.get("/v1/events?page_size=2").await.json();
     assert_eq!(newest["items"].as_array().unwrap()[..], events[events.len() - 2..]);
-    // Whoever looks for something looks at all of them.
+    // A filter searches all retained events.
     let found = server.get("/v1/events?page_size=1&order_by=index%20desc&filter=subject%20%3A%20%22web%22").await.json();
     let last_of_web = events.iter().rfind(|event| event["subject"].as_str().unwrap().contains("web")).unwrap();
     assert_eq!(found["items"][0]["index"], last_of_web["index"], "{found}");
@@ -187,7 +187,7 @@ async fn events_come_as_pages_and_as_a_stream() {
     server.stop().await;
 }
 
-/// The next line of a stream that is not a heartbeat.
+/// Returns the stream's next line that is not a heartbeat.
 async fn next_line(stream: &mut reqwest::Response, rest: &mut Vec<u8>) -> Value {
     loop {
         if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
@@ -246,7 +246,7 @@ async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
 
     let second = server.place("web", 1).await;
     server.agents.outputs.lock().unwrap().insert(second, Output::Lines(vec![(2000, "two")]));
-    // The node may not have the new copy yet when it is first asked; then its absence is remarked on.
+    // The node may not have the new replica at the first request. The server then sends a notice.
     let line = loop {
         let line = next_line(&mut stream, &mut rest).await;
         if line["stream"] != "optimus" {
@@ -255,7 +255,7 @@ async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
     };
     assert_eq!((&line["copy"], &line["text"]), (&json!("web-1"), &json!("two")));
 
-    // The stream of the first breaks; it is asked again and goes on where it broke.
+    // The first replica's stream breaks. It is reopened and resumes where it stopped.
     server.agents.outputs.lock().unwrap().insert(first, Output::Lines(vec![(1000, "one"), (3000, "three")]));
     server.agents.open.lock().unwrap().retain(|(alloc, _)| *alloc != first);
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "three");
@@ -264,7 +264,7 @@ async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
     sender.send(chunk(&[(4000, "four")])).await.unwrap();
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "four");
 
-    // A followed stream does not keep the server from stopping.
+    // A followed stream does not block shutdown.
     server.stop().await;
 }
 

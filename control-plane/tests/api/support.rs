@@ -1,4 +1,4 @@
-//! A server over real TLS on a fresh loopback port, on a store without Raft.
+//! Test harness: an API server with real TLS on a fresh loopback port, backed by a store without Raft.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -35,9 +35,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// A workload that many tests deploy.
+/// API path of a workload that many tests deploy.
 pub const WEB: &str = "/v1/projects/shop/envs/prod/workloads/web";
-/// How long a test waits for anything before it fails.
+/// Time that a test waits for anything before it fails.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 struct RealClock(std::time::Instant);
@@ -53,7 +53,7 @@ impl Clock for RealClock {
     }
 }
 
-/// Different bytes at each call; what tests need of randomness.
+/// Returns different bytes on each call, which is enough randomness for tests.
 struct Counting(AtomicU64);
 impl Entropy for Counting {
     fn fill(&self, bytes: &mut [u8]) {
@@ -79,15 +79,15 @@ pub fn env() -> Env {
     }
 }
 
-/// A state machine without Raft, and with faults on request.
+/// A state machine without Raft that supports fault injection.
 pub struct Memory {
     state: Mutex<State>,
-    /// The states after each command.
+    /// The state after each command.
     steps: Mutex<Vec<State>>,
     applied: watch::Sender<u64>,
-    /// What every proposal and linearizable read answers instead.
+    /// If set, every proposal and linearizable read fails with this error.
     pub fault: Mutex<Option<ProposeError>>,
-    /// Linearizable reads never come back.
+    /// If set, linearizable reads never return.
     pub hangs: AtomicBool,
 }
 
@@ -101,11 +101,11 @@ impl Memory {
         self.applied.send_replace(index);
         answer
     }
-    /// How many requests wait for the next change. The hub of the streams always does.
+    /// Returns the number of requests waiting for a state change, not counting the stream hub, which always waits.
     pub fn listeners(&self) -> usize {
         self.applied.receiver_count().saturating_sub(1)
     }
-    /// Changes the state behind the API's back.
+    /// Changes the state directly, bypassing the API.
     pub fn edit(&self, edit: impl FnOnce(&mut State)) {
         let mut state = self.state.lock().unwrap();
         edit(&mut state);
@@ -157,7 +157,7 @@ impl Consensus for Memory {
     }
 }
 
-/// What a node answers for one allocation.
+/// A fake node's response to a log request for one allocation.
 #[derive(Clone)]
 pub enum Output {
     Lines(Vec<(u64, &'static str)>),
@@ -165,13 +165,13 @@ pub enum Output {
     Panic,
 }
 
-/// Agents that answer from a table. Followed copies stay open until the test ends.
+/// Agents that respond from a table. Followed log streams stay open until the test ends.
 #[derive(Default)]
 pub struct FakeAgents {
     pub outputs: Mutex<BTreeMap<AllocId, Output>>,
     pub open: Mutex<Vec<(AllocId, mpsc::Sender<LogChunk>)>>,
     pub asked: Mutex<Vec<LogRequest>>,
-    /// Archives of backups on their way; none ends before the test does.
+    /// Backup downloads in progress. None finishes before the test does.
     pub archives: Mutex<Vec<mpsc::Sender<Line>>>,
 }
 
@@ -221,7 +221,7 @@ pub struct Server {
     pub breakers: Arc<Breakers>,
     pub token: AdminToken,
     pub client: reqwest::Client,
-    /// By the socket for root of its host, where it is called `s1`.
+    /// A client that connects through the root socket. The server is named `s1`.
     pub root: reqwest::Client,
     pub tls: Arc<rustls::ClientConfig>,
     pub shutdown: CancellationToken,
@@ -311,7 +311,7 @@ pub async fn start_with(limits: Limits) -> Server {
     }
 }
 
-/// An answer, read whole.
+/// An HTTP response with its body fully read.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -330,11 +330,11 @@ impl Answer {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.bytes)))
     }
-    /// For messages of failed tests.
+    /// Returns the start of the body, for assertion messages.
     pub fn json_or_text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).chars().take(300).collect()
     }
-    /// Asserts a whole and consistent problem, and gives it.
+    /// Asserts that the response is a complete problem document with this status and code, and returns it.
     #[track_caller]
     pub fn problem(&self, status: u16, code: &str) -> Value {
         let problem = self.json();
@@ -353,10 +353,11 @@ impl Server {
     pub fn url(&self, path: &str) -> String {
         format!("https://localhost:{}{path}", self.address.port())
     }
-    /// A request with the right credential.
+    /// Builds a request authenticated with the admin token.
     pub fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         self.bare(method, path).bearer_auth(self.token.expose())
     }
+    /// Builds a request without a credential.
     pub fn bare(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         self.client.request(method.parse().unwrap(), self.url(path))
     }
@@ -366,18 +367,18 @@ impl Server {
     pub async fn post(&self, path: &str, body: &Value) -> Answer {
         Answer::of(self.request("POST", path).json(body).send().await.unwrap()).await
     }
-    /// Its only server has told what it understands, and the cluster's version followed.
+    /// Registers the only server and raises the cluster version, so that all commands are supported.
     pub async fn understand_all(&self) {
         let server = ServerFacts { name: "s".into(), address: String::new(), api: String::new(), version: String::new(), level: LEVEL };
         for command in [Command::AdmitServer { token: None, server, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }] {
             self.store.propose(command).await.unwrap();
         }
     }
-    /// Deploys workloads of these names to shop/prod.
+    /// Deploys workloads with these names to shop/prod.
     pub async fn deploy(&self, names: &[&str]) -> Answer {
         self.post("/v1/deploy", &project(names)).await
     }
-    /// Places a copy, as the reconciler would.
+    /// Places a replica, as the reconciler would.
     pub async fn place(&self, workload: &str, index: u32) -> AllocId {
         let alloc = AllocId(self.store.env.new_id());
         let port = 20_000 + self.store.state().allocs.len() as u16;
@@ -387,7 +388,7 @@ impl Server {
         assert!(self.store.state().allocs.contains_key(&alloc), "the plan was not taken");
         alloc
     }
-    /// As a cluster is once all its servers are of this version.
+    /// Raises the cluster version, as happens once all servers run this build.
     pub async fn upgraded(self) -> Self {
         let facts = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
         for command in [Command::AdmitServer { token: None, server: facts, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }]
@@ -397,13 +398,13 @@ impl Server {
         }
         self
     }
-    /// A TLS connection of HTTP/1.1 to write anything into.
+    /// Opens a TLS connection for writing raw HTTP/1.1.
     pub async fn raw(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
         tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, stream).await.unwrap()
     }
-    /// Stops the server and asserts that it ends by itself.
+    /// Stops the server and asserts that it shuts down cleanly.
     pub async fn stop(self) {
         self.shutdown.cancel();
         tokio::time::timeout(DEADLINE, self.task).await.expect("the server did not stop").unwrap().unwrap();
@@ -412,7 +413,7 @@ impl Server {
 
 pub const NODE: NodeId = NodeId(uuid::Uuid::from_u128(1));
 
-/// One node, large enough for every test, joined and up.
+/// Joins one node that is up and large enough for every test.
 pub async fn join_node(store: &Store) {
     let token = TokenId(store.env.new_id());
     let expires_at = store.env.clock.now() + Span::secs(60);
@@ -440,7 +441,7 @@ pub fn key(workload: &str) -> WorkloadKey {
     WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) }
 }
 
-/// A workload as resolved by a client.
+/// Returns a workload spec as a client would send it, with all defaults resolved.
 pub fn spec() -> Value {
     json!({
         "kind": "service", "driver": "process", "run": {"argv": ["/bin/sleep", "60"]}, "env": {}, "ports": [{"name": "http"}], "copies": 3,
@@ -458,7 +459,7 @@ pub fn project(names: &[&str]) -> Value {
     json!({"project": "shop", "environment": "prod", "workloads": workloads})
 }
 
-/// Until so many long polls listen for changes.
+/// Waits until `count` long polls are waiting for changes.
 pub async fn until_waiting(server: &Server, count: usize) {
     let began = std::time::Instant::now();
     while server.memory.listeners() < count {
@@ -467,14 +468,14 @@ pub async fn until_waiting(server: &Server, count: usize) {
     }
 }
 
-/// Artifacts in a directory that goes with what is returned.
+/// Creates an artifact store in a temporary directory, which is deleted when the returned guard is dropped.
 pub fn artifacts(store: &Store) -> (tempfile::TempDir, Arc<Artifacts>) {
     let dir = tempfile::tempdir().unwrap();
     let files = Files::open(dir.path()).unwrap();
     (dir, Artifacts::new(files, store.clone()))
 }
 
-/// A cluster of one server, which makes one other root key.
+/// Admin interface of a single-server cluster. Only the first root key rotation succeeds.
 #[derive(Default)]
 pub struct Alone(AtomicBool);
 
@@ -495,7 +496,7 @@ impl ClusterAdmin for Alone {
     }
 }
 
-/// Seals a secret by turning it round: enough to tell what is sealed from what is not.
+/// Seals a secret by reversing it, which is enough to distinguish sealed values from plaintext.
 pub struct Reversed;
 
 impl SecretBox for Reversed {

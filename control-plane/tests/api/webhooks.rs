@@ -1,4 +1,4 @@
-//! Other programs are told of what happens, in order, and again if they did not listen.
+//! Webhooks: events are delivered in order and retried after failures.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,17 +13,17 @@ use tokio::net::TcpListener;
 use crate::people::fresh;
 use crate::support::{Answer, DEADLINE, Reversed, Server, WEB};
 
-/// A program that keeps what it is told.
+/// A webhook receiver that records its requests.
 struct Listener {
     url: String,
-    /// The path, headers and body of each request.
+    /// The path, headers and body of each accepted request.
     heard: Arc<Mutex<Vec<(String, http::HeaderMap, Value)>>>,
     answers: Arc<Mutex<u16>>,
 }
 
 impl Listener {
     async fn start() -> Self {
-        // What `optimus` installs at its start.
+        // Install the crypto provider, as `optimus` does at startup.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://127.0.0.1:{}/services/T0/hush", listener.local_addr().unwrap().port());
@@ -83,7 +83,7 @@ async fn a_webhook_is_told_what_it_asks_for_and_what_it_did_not_hear() {
     assert_eq!((path.as_str(), &body["webhook"], &body["missed"]), ("/services/T0/hush", &json!("bot"), &json!(false)));
     assert!(headers["webhook-signature"].to_str().unwrap().starts_with("v1,"));
 
-    // It hears nothing for a while.
+    // The receiver fails for a while.
     *listener.answers.lock().unwrap() = 500;
     let scale = async |copies: u32| server.post(&format!("{WEB}:scale"), &json!({"copies": copies})).await;
     assert_eq!(scale(4).await.status, 200);

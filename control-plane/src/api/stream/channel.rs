@@ -1,4 +1,4 @@
-//! What can be subscribed to, by name.
+//! The named channels that a stream can subscribe to.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,29 +10,29 @@ use optimus_core::state::State;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
-/// Longest name of a channel that is looked at.
+/// Maximum length of a channel name.
 const CHANNEL_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Channel {
-    /// The cluster in one object.
+    /// A summary of the whole cluster in one object.
     Fleet,
-    /// Every workload, or those of a project, or of an environment of it: a row each.
+    /// One row per workload, optionally limited to a project or one of its environments.
     Services {
         project: Option<Name>,
         environment: Option<Name>,
     },
-    /// One workload and its copies, with all there is to tell.
+    /// Full details of one workload and its replicas.
     Service(WorkloadKey),
     Deployment(DeploymentId),
     Nodes,
-    /// What happened, in order, each event once.
+    /// Cluster events, in order, each delivered once.
     Events,
-    /// What hosts use.
+    /// Resource usage of nodes.
     NodeMetrics,
-    /// What the copies of a workload use.
+    /// Resource usage of a workload's replicas.
     Metrics(WorkloadKey),
-    /// What the copies of a workload print.
+    /// Logs of a workload's replicas.
     Logs(WorkloadKey),
 }
 
@@ -48,7 +48,7 @@ impl Channel {
         }
     }
 
-    /// Where one must have that permission. What is told of everything at once is for those who may see everything.
+    /// Returns the scope in which the permission is required. Cluster-wide channels require cluster-wide permission.
     pub fn place(&self, state: &State) -> Option<Scope> {
         Some(match self {
             Channel::Fleet | Channel::Nodes | Channel::NodeMetrics | Channel::Events => Scope::Everything,
@@ -58,12 +58,12 @@ impl Channel {
         })
     }
 
-    /// Whether it tells figures: only the newest count, and none is sent again.
+    /// Returns whether this is a metrics channel. Only its latest frame matters, and missed frames are not replayed.
     pub fn is_measured(&self) -> bool {
         matches!(self, Channel::NodeMetrics | Channel::Metrics(_))
     }
 
-    /// Whether it shows this.
+    /// Returns whether the change is visible on this channel.
     pub fn shows(&self, changed: &Changed) -> bool {
         match (self, changed) {
             (Channel::Services { project, environment }, Changed::Workload(key)) => {
@@ -76,7 +76,7 @@ impl Channel {
         }
     }
 
-    /// The channels that show this.
+    /// Returns the channels on which the change is visible.
     pub fn showing(changed: &Changed) -> Vec<Channel> {
         match changed {
             Changed::Workload(key) => {

@@ -1,4 +1,4 @@
-//! One channel: its newest frames, and who is to be woken for them.
+//! One channel's recent frames, and the subscribers to wake when a new one arrives.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,17 +9,17 @@ use tokio::sync::Notify;
 
 use super::channel::Channel;
 
-/// Steps kept for readers that are a little behind, and their bytes. A reader further behind gets what changed since, each
-/// thing once.
+/// Number of steps, and bytes, kept for subscribers that lag slightly. A subscriber that is further behind gets a
+/// catch-up with each changed object once.
 const STEPS_KEPT: usize = 64;
 const BYTES_KEPT: usize = 1 << 20;
 
-/// What a channel says of one step of the state. The texts are shared by all who read them.
+/// A channel's encoded frames for one state change, shared by all subscribers.
 pub(super) type Texts = Arc<[Utf8Bytes]>;
 
 pub(super) struct Feed {
     pub channel: Channel,
-    /// Of the newest step that said something; read without the lock.
+    /// Sequence number of the latest step that produced frames. Readable without the lock.
     newest: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -27,14 +27,14 @@ pub(super) struct Feed {
 struct Inner {
     steps: VecDeque<(u64, Texts)>,
     bytes: usize,
-    /// What was said up to here is no longer kept.
+    /// Steps up to this sequence number have been dropped.
     base: u64,
     readers: BTreeMap<u64, Arc<Notify>>,
-    /// Everything there is, as last asked for.
+    /// The most recently rendered snapshot.
     snapshot: Option<(u64, Texts)>,
 }
 
-/// The steps a reader needs are no longer kept.
+/// Error returned when the steps that a subscriber needs have been dropped.
 pub(super) struct Behind;
 
 impl Feed {
@@ -51,19 +51,19 @@ impl Feed {
         self.inner().readers.insert(reader, wake);
     }
 
-    /// Whether nobody is left.
+    /// Removes a subscriber and returns whether none is left.
     pub fn remove(&self, reader: u64) -> bool {
         let mut inner = self.inner();
         inner.readers.remove(&reader);
         inner.readers.is_empty()
     }
 
-    /// Says something to all readers.
+    /// Publishes the frames of one step and wakes all subscribers.
     pub fn tell(&self, seq: u64, texts: Texts) {
         let mut inner = self.inner();
         inner.bytes += texts.iter().map(|text| text.len()).sum::<usize>();
         inner.steps.push_back((seq, texts));
-        // Of figures only the newest count.
+        // Metrics channels keep only the latest step.
         let kept = if self.channel.is_measured() { 1 } else { STEPS_KEPT };
         while inner.steps.len() > kept || (inner.bytes > BYTES_KEPT && inner.steps.len() > 1) {
             let Some((seq, texts)) = inner.steps.pop_front() else { break };
@@ -77,7 +77,8 @@ impl Feed {
         }
     }
 
-    /// Not all up to `seq` may have been said: whoever has not come so far is behind.
+    /// Discards all steps, because some up to `seq` may not have been published. Subscribers before `seq` then count as
+    /// lagged.
     pub fn lose(&self, seq: u64) {
         let mut inner = self.inner();
         inner.steps.clear();
@@ -88,7 +89,7 @@ impl Feed {
         }
     }
 
-    /// What was said after `seq`, and how far that goes.
+    /// Returns the frames published after `seq`, and the sequence number that they reach.
     pub fn after(&self, seq: u64) -> Result<(Vec<Texts>, u64), Behind> {
         let newest = self.newest.load(Ordering::Acquire);
         if newest <= seq {
@@ -103,8 +104,8 @@ impl Feed {
         Ok((texts, inner.steps.back().map_or(newest, |(seq, _)| *seq)))
     }
 
-    /// Everything there is, made by `render` if the last one made is no longer all. Of many who ask at once the first makes
-    /// it and the others wait: they would only do the same.
+    /// Returns a full snapshot, calling `render` if the cached one is outdated. With concurrent callers, the first
+    /// renders and the others wait for its result.
     pub fn snapshot(&self, render: impl FnOnce() -> (u64, Texts)) -> (u64, Texts) {
         let mut inner = self.inner();
         let newest = self.newest.load(Ordering::Acquire);

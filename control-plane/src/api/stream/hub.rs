@@ -1,4 +1,5 @@
-//! Follows the state for all streams at once: what each log entry changed is found out once, and said once per channel.
+//! Follows the state on behalf of all streams. The changes of each log entry are computed once and published once per
+//! channel.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,41 +23,41 @@ use crate::api::problem::ApiError;
 use crate::api::watch::is_before_window;
 use crate::store::Store;
 
-/// Changes closer together than this are told together.
+/// Changes closer together than this are published together.
 const COALESCE: Duration = Duration::from_millis(20);
-/// How often figures are taken, and the fleet is counted over.
+/// Interval for sampling metrics and recomputing the fleet summary.
 const TICK: Duration = Duration::from_secs(1);
-/// Changed things remembered for readers that come back: some minutes of a busy cluster, a few MiB.
+/// Number of changes kept for clients that reconnect: a few minutes of a busy cluster, and a few MiB.
 const CHANGES_KEPT: usize = 50_000;
 
 pub(crate) struct Hub {
     store: Store,
     agents: Arc<dyn AgentCalls>,
     inner: Mutex<Inner>,
-    /// Up to here everything has been told.
+    /// The index up to which all changes have been published.
     told: watch::Sender<u64>,
     pub figures: Figures,
 }
 
 struct Inner {
     state: Arc<State>,
-    /// What its workloads are doing.
+    /// Cached summaries of the workloads in `state`.
     glances: Glances,
-    /// What each log entry changed, oldest first.
+    /// The changes of each log entry, oldest first.
     log: VecDeque<(u64, BTreeSet<Changed>)>,
     logged: usize,
     /// Every change after this index is in `log`.
     since: u64,
     feeds: BTreeMap<Channel, Arc<Feed>>,
-    /// The fleet was not counted over since something changed.
+    /// Whether something has changed since the fleet summary was computed.
     fleet_is_old: bool,
 }
 
-/// What streams do, for Prometheus.
+/// Prometheus metrics for streams.
 pub(crate) struct Figures {
     pub open: IntGauge,
     pub frames: IntCounter,
-    /// Streams ended, by why.
+    /// Closed streams, by reason.
     pub ended: IntCounterVec,
 }
 
@@ -72,12 +73,12 @@ impl Figures {
     }
 }
 
-/// How a subscription begins.
+/// The initial state of a subscription.
 pub(super) struct Start {
     pub feed: Arc<Feed>,
     pub seq: u64,
     pub mode: Mode,
-    /// From where to where the reader missed something, and why.
+    /// The range of indexes that the client missed, and the reason.
     pub gap: Option<(u64, u64, GapReason)>,
     pub texts: Texts,
 }
@@ -99,7 +100,7 @@ impl Hub {
     pub async fn run(&self, shutdown: CancellationToken) {
         let mut applied = self.store.applied();
         self.take_up();
-        // What came since we were made wakes nobody any more.
+        // Changes applied since the hub was created will not trigger a wakeup.
         self.step();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -118,14 +119,15 @@ impl Hub {
         }
     }
 
-    /// A run before this one may have panicked in a step, when it had taken over a state and not told of it: readers look for themselves.
+    /// Recovers from a previous run that panicked after adopting a state but before publishing it. Subscribers are made
+    /// to catch up on their own.
     fn take_up(&self) {
         let mut inner = self.inner();
         let index = inner.state.index;
         if self.told() == index {
             return;
         }
-        // A workload that has none here is looked at when somebody asks.
+        // Missing summaries are computed on demand.
         inner.glances = Glances::default();
         inner.fleet_is_old = true;
         inner.feeds.values().for_each(|feed| feed.lose(index));
@@ -133,7 +135,7 @@ impl Hub {
         self.told.send_replace(index);
     }
 
-    /// Tells what changed since the last step.
+    /// Publishes the changes since the last step.
     fn step(&self) {
         let now = self.store.env.clock.now();
         let (state, glances, from, changed, feeds) = {
@@ -166,7 +168,7 @@ impl Hub {
         self.told.send_replace(state.index);
     }
 
-    /// What is told at its own pace: counts over everything, and figures.
+    /// Publishes the channels that update on a timer: the fleet summary and metrics.
     fn tick(&self) {
         let now = self.store.env.clock.now();
         let (state, glances, fleet, measured) = {
@@ -186,7 +188,8 @@ impl Hub {
         }
     }
 
-    /// What the workloads of a state are doing. Costs what is different from the newest one that was followed.
+    /// Returns the workload summaries for `state`. The cost is proportional to its difference from the hub's latest
+    /// state.
     pub fn glances(&self, state: &State) -> Glances {
         let (followed, mut glances) = {
             let inner = self.inner();
@@ -196,18 +199,18 @@ impl Hub {
         glances
     }
 
-    /// Resolves once this server knows what another one told up to `seq`.
+    /// Waits until this server has published up to `seq`, a position that may come from another server.
     pub async fn reach(&self, seq: u64) {
-        // The sender lives as long as we do.
+        // Cannot fail: the sender lives as long as the hub.
         let _ = self.told.subscribe().wait_for(|told| *told >= seq).await;
     }
 
-    /// Up to here, whoever has read all its feeds has everything.
+    /// Returns the published index. A subscriber that has read all its feeds is complete up to here.
     pub fn told(&self) -> u64 {
         *self.told.borrow()
     }
 
-    /// Adds a reader to a channel. It is woken for what comes after [`Start::seq`].
+    /// Subscribes a client to a channel. The client is woken for changes after [`SubscriptionStart::seq`].
     pub(super) fn subscribe(&self, channel: &Channel, since: Since, reader: u64, wake: &Arc<Notify>) -> Result<Start, ApiError> {
         let now = self.store.env.clock.now();
         let consensus = self.store.status();
@@ -226,7 +229,8 @@ impl Hub {
         let (index, epoch) = (state.index, epoch_of(state.index));
         let start = |seq, mode, gap, texts| Start { feed: feed.clone(), seq, mode, gap, texts };
         let whole = |gap| {
-            // Looked at before the snapshot, which may be one made for another: whether it exists.
+            // Existence is only checked when the snapshot is rendered; a cached one may have been made for another
+            // client.
             let mut exists = true;
             let (seq, texts) = feed.snapshot(|| {
                 let items = moment.all(channel);
@@ -238,7 +242,7 @@ impl Hub {
         let started = match since {
             _ if channel.is_measured() => moment.all(channel).map(|_| start(0, Mode::Live, None, Arc::new([]))),
             Since::Now => moment.all(channel).map(|_| start(index, Mode::Live, None, Arc::new([]))),
-            // What was acknowledged has become an index by now, or there was nothing.
+            // The caller has already resolved `Acked` to an index, unless nothing was acknowledged.
             Since::Snapshot | Since::Acked => whole(None),
             Since::After { seq, .. } => match changed {
                 Some(changed) => {
@@ -248,7 +252,7 @@ impl Hub {
                 None => {
                     let reason = if epoch_of(seq) == epoch { GapReason::Expired } else { GapReason::EpochChanged };
                     if *channel == Channel::Events {
-                        // Better the oldest kept than the newest few.
+                        // Replay from the oldest retained event, which loses less than a snapshot of the latest few.
                         let items = moment.since(channel, 0, &BTreeSet::new());
                         let first = state.events.get_min().map_or(index, |((first, _), _)| *first);
                         Some(start(index, Mode::Replayed, Some((seq, first, reason)), render::changes(channel, seq, index, &items)))
@@ -265,14 +269,15 @@ impl Hub {
     }
 
     pub(super) fn unsubscribe(&self, feed: &Feed, reader: u64) {
-        // Under the lock, so that nobody joins the feed between the last one leaving and its end.
+        // Hold the lock, so that no client joins the feed between its last subscriber leaving and its removal.
         let mut inner = self.inner();
         if feed.remove(reader) && inner.feeds.get(&feed.channel).is_some_and(|held| std::ptr::eq(&**held, feed)) {
             inner.feeds.remove(&feed.channel);
         }
     }
 
-    /// What a reader gets next, and how far it has come then. `once`: of each thing no more than what it is now.
+    /// Returns any gap, the next frames for a subscriber at `seq`, and its new position. With `coalesce`, each object
+    /// is sent only in its current state.
     pub(super) fn next(&self, feed: &Feed, seq: u64, once: bool) -> (Option<(u64, u64, GapReason)>, Vec<Texts>, u64) {
         let told = feed.after(seq).ok();
         if let Some((texts, seq)) = told.as_ref().filter(|(texts, _)| !once || texts.len() < 2) {
@@ -314,7 +319,7 @@ impl Inner {
         }
     }
 
-    /// The feeds that have something to say of a step.
+    /// Returns the feeds affected by a step.
     fn concerned(&self, from: u64, changed: &BTreeSet<Changed>) -> Vec<Arc<Feed>> {
         if self.feeds.is_empty() {
             return vec![];
@@ -326,10 +331,10 @@ impl Inner {
         channels.iter().filter_map(|channel| self.feeds.get(channel)).cloned().collect()
     }
 
-    /// Everything a channel shows that changed after `seq`, or `None` if that is longer ago than is kept.
+    /// Returns the channel's changes after `seq`, or `None` if they are older than the retained history.
     fn changed_after(&self, channel: &Channel, seq: u64) -> Option<BTreeSet<Changed>> {
         if *channel == Channel::Events {
-            // The state itself keeps them.
+            // Events are retained in the state itself.
             return (!is_before_window(&self.state, seq)).then(BTreeSet::new);
         }
         if seq < self.since {
@@ -361,7 +366,8 @@ mod tests {
         }
     }
 
-    /// A server that comes back applies what it missed while it starts. A reader from another server waits for that.
+    /// A restarted server applies missed entries during startup. A client that resumes from another server waits for
+    /// them to be published.
     #[tokio::test]
     async fn what_was_applied_before_the_loop_began_is_told() {
         let store = memory_store(HostEnv::new());
@@ -381,7 +387,7 @@ mod tests {
         let wake = Arc::new(Notify::new());
         let start = hub.subscribe(&Channel::Events, Since::Now, 1, &wake).unwrap();
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
-        hub.inner().state = store.state(); // so far it came
+        hub.inner().state = store.state(); // simulates a step that panicked at this point
         tokio::select! {
             () = hub.run(CancellationToken::new()) => unreachable!("it runs until it is told to stop"),
             woken = tokio::time::timeout(Duration::from_secs(10), wake.notified()) => woken.unwrap(),

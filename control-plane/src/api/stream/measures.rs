@@ -1,4 +1,4 @@
-//! Figures of hosts and copies, as the agents connected to this server last told them.
+//! Publishes node and replica metrics, as last reported by the agents connected to this server.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::render;
 use crate::agent_calls::NodeUsage;
 use crate::api::v1::usage::{Of, rows};
 
-/// Tells each of these channels what it is about uses now.
+/// Publishes the current resource usage to each of the given metrics feeds.
 pub(super) fn tell(feeds: &[Arc<Feed>], state: &State, usages: &[(NodeId, NodeUsage)], monotonic: std::time::Duration, now: Timestamp) {
     for feed in feeds {
         let mine = |key: &WorkloadKey| matches!(&feed.channel, Channel::Metrics(of) if of == key);
@@ -23,7 +23,8 @@ pub(super) fn tell(feeds: &[Arc<Feed>], state: &State, usages: &[(NodeId, NodeUs
             .flat_map(|(node, usage)| rows(state, *node, usage, monotonic, of, &mine))
             .map(|row| render::item(key(&row), Some(row)))
             .collect();
-        // No place in the log: time takes its part, so that each is newer than the one before.
+        // Metrics have no log index. The timestamp serves as the sequence number, so that each sample is newer than the
+        // last.
         feed.tell(now.0, render::changes(&feed.channel, now.0, now.0, &items));
     }
 }

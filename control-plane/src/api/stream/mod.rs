@@ -1,13 +1,13 @@
-//! `GET /v1/stream`: one WebSocket for everything that changes.
+//! `GET /v1/stream`: one WebSocket that carries all live updates.
 //!
 //! ```text
-//!   applied ──► hub ── what did each log entry change? ──► feed of a channel: a frame, encoded once
-//!                │                                            │ wakes
-//!                └── log of what changed ◄── further behind ── socket: how far has this reader come?
+//!   applied ──► hub ── diff of each log entry ──► channel feed: one frame, encoded once
+//!                │                                   │ wakes
+//!                └── change log ◄── if far behind ── socket: tracks the client's position
 //! ```
-//! Nothing is queued for a reader: it has a place in the replicated log, and gets what lies between that and now when it
-//! is ready to read. A slow one gets larger steps in which each thing is told once; a stalled one costs one frame. As a
-//! place is a log index, a reader goes on at any server.
+//! Nothing is queued per client. A client has a position in the replicated log, and receives the changes since that
+//! position when it is ready to read. A slow client gets larger steps that report each object once, and a stalled
+//! client costs one frame. Because a position is a log index, a client can resume on any server.
 
 mod channel;
 mod feed;
@@ -37,20 +37,20 @@ use super::context::Ctx;
 use super::places::Places;
 use super::problem::ApiError;
 
-/// Most streams at once; further ones get 503.
+/// Maximum number of open streams; further ones get 503.
 pub const STREAMS_MAX: usize = 16_384;
-/// Most streams of one user at once; further ones get 429. A browser needs one for all its tabs.
+/// Maximum number of open streams per user; further ones get 429. A browser needs one for all its tabs.
 pub const STREAMS_PER_USER: usize = 32;
-/// Subscriptions of one stream.
+/// Maximum number of subscriptions per stream.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
-/// Bytes of one message to us.
+/// Maximum size of a client message, in bytes.
 pub const MESSAGE_MAX: usize = 16 * 1024;
-/// What a connection reads into. Clients say little, and there are many of them.
+/// Read buffer size per connection. It is small because clients are many and send little.
 const READ_BUFFER: usize = 1024;
 /// The query parameter that holds a ticket.
 const TICKET: &str = "ticket";
 
-/// The streams of one server.
+/// State shared by the WebSocket streams of one server.
 pub(crate) struct Streams {
     pub hub: Arc<Hub>,
     pub tickets: Tickets,
@@ -69,20 +69,22 @@ impl Streams {
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "documents the parameter; it is read before the credential is checked")]
 pub(crate) struct StreamQuery {
-    /// From `POST /v1/stream-tickets`, for clients that cannot send a header.
+    /// A ticket from `POST /v1/stream-tickets`, for clients that cannot send headers.
     pub ticket: Option<String>,
 }
 
-/// One WebSocket with many channels: `fleet`, `services`, `service/…`, `deployment/…`, `nodes`, `events`, `metrics/…`, `logs/…`.
+/// Open a WebSocket that multiplexes channels: `fleet`, `services`, `service/…`, `deployment/…`, `nodes`, `events`,
+/// `metrics/…`, `logs/…`.
 ///
-/// Subprotocol `optimus.v1+json`; the messages are in `docs/reference/stream.md`.
+/// The subprotocol is `optimus.v1+json`. The messages are described in `docs/reference/stream.md`.
 #[utoipa::path(get, path = "/v1/stream", tag = "events", operation_id = "stream", params(StreamQuery),
     responses((status = 101, description = "The connection is a WebSocket now."),
         (status = 426, description = "The request does not ask for a WebSocket of our subprotocol.", body = optimus_common::api::v1::Problem,
             content_type = "application/problem+json")))]
 pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _: StreamQuery = ctx.query()?;
-    // A browser adds the cookie whoever made it open the socket. Only its Origin, which was found to be ours, tells them apart.
+    // A browser sends the cookie no matter which site opens the socket. Only the Origin, which was already validated,
+    // identifies the site, so it is required.
     let by_cookie = !ctx.parts.headers.contains_key(AUTHORIZATION) && ctx.trace.root.is_none();
     if by_cookie && !ctx.parts.headers.contains_key(ORIGIN) {
         return Err(crate::auth::AuthError::ForeignPage.into());
@@ -110,7 +112,7 @@ fn not_a_socket(why: String) -> ApiError {
     error.hint("open a WebSocket with the subprotocol `optimus.v1+json`; GET /v1/events streams events without one")
 }
 
-/// The headers that say who sends a request.
+/// Returns the request's authentication headers.
 fn credential(headers: &HeaderMap) -> HeaderMap {
     let mut kept = HeaderMap::new();
     for name in [AUTHORIZATION, COOKIE] {
@@ -121,7 +123,7 @@ fn credential(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-/// Make a ticket that opens one stream on this server within 30 s, for clients that can send no header with it.
+/// Create a ticket that opens one stream on this server within 30 s, for clients that cannot send headers.
 #[utoipa::path(post, path = "/v1/stream-tickets", tag = "events", operation_id = "create_stream_ticket",
     responses((status = 201, body = StreamTicket)))]
 pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -133,10 +135,9 @@ pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiEr
     Ok(response)
 }
 
-/// Puts the credential a ticket stands for into a request that wants to open a stream.
+/// If a stream request carries a ticket, replaces the request's credential with the one that the ticket stands for.
 ///
-/// # Errors
-/// When the ticket is not known, used or too old.
+/// An unknown, used or expired ticket is replaced by an invalid credential, so that authentication fails.
 pub(crate) fn redeem(
     streams: &Streams,
     request: &mut http::Request<axum::body::Body>,
@@ -145,13 +146,13 @@ pub(crate) fn redeem(
     let is_stream = |path: &str| path.rsplit_once('/').is_some_and(|(version, last)| last == "stream" && version.matches('/').count() == 1);
     let Some(query) = request.uri().query().filter(|_| is_stream(request.uri().path())) else { return Ok(()) };
     let Some((_, ticket)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == TICKET) else { return Ok(()) };
-    // Two credentials: which one would count is anybody's guess.
+    // A ticket together with an Authorization header is ambiguous, so the ticket is treated as invalid.
     let known = if request.headers().contains_key(AUTHORIZATION) { None } else { streams.tickets.redeem(&ticket, now) };
     let headers = request.headers_mut();
     headers.remove(COOKIE);
     match known {
         Some(credential) => headers.extend(credential),
-        // Checked like any other wrong credential, so that guessing is slowed down.
+        // Fail like any other wrong credential, so that guessing is throttled.
         None => {
             headers.insert(AUTHORIZATION, HeaderValue::from_static("Bearer no-such-ticket"));
         }

@@ -1,4 +1,5 @@
-//! What channels say, as text. Each item is written once, however many frames and readers it goes to.
+//! Encodes channel contents as JSON frames. Each item is encoded once, regardless of the number of frames and
+//! subscribers.
 
 use std::collections::BTreeSet;
 
@@ -14,28 +15,28 @@ use super::channel::Channel;
 use super::feed::Texts;
 use crate::store::ConsensusStatus;
 
-/// Items of one frame.
+/// Maximum number of items per frame.
 const ITEMS_PER_FRAME: usize = 500;
-/// Events a subscription begins with.
+/// Number of events in the initial snapshot of a subscription.
 const EVENTS_FIRST: usize = 100;
 
-/// A state to render, and what is known beside it.
+/// A state to render, with the additional data that the views need.
 pub(super) struct Moment<'a> {
     pub state: &'a State,
-    /// What its workloads are doing.
+    /// Summaries of the workloads in `state`.
     pub glances: &'a Glances,
     pub now: Timestamp,
     pub consensus: &'a ConsensusStatus,
 }
 
-/// One item as JSON; `None` for what is gone.
+/// Encodes one item as JSON. `data` is `None` for a deleted object.
 pub(super) fn item<T: Serialize>(key: impl ToString, data: Option<T>) -> String {
     let item = Item { key: key.to_string(), data };
     serde_json::to_string(&item).expect("views hold strings, numbers and lists, and text keys")
 }
 
 impl Moment<'_> {
-    /// Everything a channel shows, or `None` if what it is about does not exist.
+    /// Renders all items of a channel, or returns `None` if its subject does not exist.
     pub fn all(&self, channel: &Channel) -> Option<Vec<String>> {
         let Moment { state, glances, now, consensus } = *self;
         Some(match channel {
@@ -66,7 +67,7 @@ impl Moment<'_> {
         })
     }
 
-    /// What a channel shows of what changed after `from`: each thing as it is now.
+    /// Renders the current state of the channel's items that changed after `from`.
     pub fn since(&self, channel: &Channel, from: u64, changed: &BTreeSet<Changed>) -> Vec<String> {
         let Moment { state, now, .. } = *self;
         match channel {
@@ -111,7 +112,7 @@ fn event(row: &optimus_core::state::Event) -> String {
     item(format!("{}/{}", row.index, row.n), Some(view::event(row)))
 }
 
-/// A snapshot as frames; there is always one, so that a reader knows it has all.
+/// Splits a snapshot into frames. There is always at least one, so that the client knows when the snapshot is complete.
 pub(super) fn snapshot(channel: &Channel, seq: u64, items: &[String]) -> Texts {
     let parts = items.len().div_ceil(ITEMS_PER_FRAME).max(1);
     let frame = |n: usize| {
@@ -121,15 +122,15 @@ pub(super) fn snapshot(channel: &Channel, seq: u64, items: &[String]) -> Texts {
     (0..parts).map(frame).collect()
 }
 
-/// What changed between two indexes as frames; none if nothing did. Only the last says `to`: a reader cut off before it has
-/// not seen all of it.
+/// Splits the changes between two indexes into frames; there are none if nothing changed. Only the last frame carries
+/// `to`, because a client that disconnects earlier has not seen all changes.
 pub(super) fn changes(channel: &Channel, from: u64, to: u64, items: &[String]) -> Texts {
     let parts = items.len().div_ceil(ITEMS_PER_FRAME);
     let frame = |(n, items): (usize, &[String])| text("ev", channel, if n + 1 < parts { from } else { to }, items.iter(), false);
     items.chunks(ITEMS_PER_FRAME).enumerate().map(frame).collect()
 }
 
-/// [`FromServer::Snap`](optimus_common::api::stream::FromServer) or `Ev`, from items that are text already.
+/// Encodes a [`FromServer::Snap`](optimus_common::api::stream::FromServer) or `Ev` frame from already encoded items.
 fn text<'a>(kind: &str, channel: &Channel, seq: u64, items: impl Iterator<Item = &'a String>, more: bool) -> Utf8Bytes {
     let mut text = format!(r#"{{"type":"{kind}","channel":"{channel}","seq":{seq},"items":["#);
     for (n, item) in items.enumerate() {
@@ -142,7 +143,7 @@ fn text<'a>(kind: &str, channel: &Channel, seq: u64, items: impl Iterator<Item =
     text.into()
 }
 
-/// Lines of JSON as a frame of a channel without a place in the log.
+/// Wraps NDJSON lines in a frame, for channels that have no log index.
 pub(super) fn lines(channel: &Channel, lines: &[u8]) -> Option<Utf8Bytes> {
     let lines = std::str::from_utf8(lines).ok()?;
     let items: Vec<String> =

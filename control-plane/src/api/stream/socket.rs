@@ -1,4 +1,4 @@
-//! One WebSocket: what its client asks for, and how far it has read.
+//! One WebSocket connection: the client's subscriptions and its position in each.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,37 +25,37 @@ use crate::api::ndjson::Lines;
 use crate::api::problem::ApiError;
 use crate::auth::{Attempt, AuthError, Principal, Scope, Who};
 
-/// How often we look whether the client may still see what it sees, and tell the cluster what it acknowledged.
+/// Interval for rechecking the client's permissions and persisting its acknowledgements.
 const LOOK: Duration = Duration::from_secs(3);
-/// How often both sides show that they live, in looks.
+/// Number of checks between heartbeats.
 const LOOKS_PER_HEARTBEAT: u32 = 5;
 const HEARTBEAT: Duration = Duration::from_secs(LOOK.as_secs() * LOOKS_PER_HEARTBEAT as u64);
-/// A client unheard for so long is gone.
+/// A client that is silent for this long is disconnected.
 const SILENT_MAX: Duration = Duration::from_secs(2 * HEARTBEAT.as_secs() + LOOK.as_secs());
-/// The first message must be there by then.
+/// Time limit for the client's first message.
 const HELLO_MAX: Duration = Duration::from_secs(10);
-/// A reader that takes nothing for so long is sent away.
+/// A client that reads nothing for this long is disconnected.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long a goodbye may take.
+/// Time limit for sending the `bye` message.
 const BYE_MAX: Duration = Duration::from_secs(2);
-/// This server may lag behind the one the client comes from.
+/// Maximum time to wait when this server lags behind the client's previous server.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
-/// Followed outputs of one stream.
+/// Maximum number of log subscriptions per stream.
 const LOGS_MAX: usize = 8;
-/// Pieces of output that wait for the reader; then the agents wait.
+/// Number of log chunks buffered for the client before the agents are blocked.
 const LOG_QUEUE: usize = 4;
-/// How often a subscription may ask to be told at most.
+/// Allowed range of a subscription's `max_hz`.
 const HZ: std::ops::RangeInclusive<f64> = 0.01..=100.0;
-/// Longest name of a client in the log.
+/// Maximum length of a client name in the log.
 const CLIENT_SHOWN: usize = 80;
 
-/// Who wants to read.
+/// The authenticated client of a stream.
 pub(super) struct Reader {
     shared: Arc<Shared>,
-    /// What the client showed. Looked at again and again, since what it may see changes.
+    /// The client's authentication headers. They are rechecked periodically, because permissions can change.
     credential: HeaderMap,
     address: IpAddr,
-    /// Who that was when the stream began.
+    /// The principal at the start of the stream.
     principal: Principal,
     user: String,
     request_id: String,
@@ -63,15 +63,15 @@ pub(super) struct Reader {
 
 struct Subscription {
     feed: Arc<Feed>,
-    /// The reader has everything up to here.
+    /// The client has received everything up to this index.
     seq: u64,
-    /// It wants no more before then, and then nothing for as long again.
+    /// Rate limit from `max_hz`: the earliest time of the next delivery, and the interval between deliveries.
     pace: Option<(Instant, Duration)>,
 }
 
-/// Why a stream ended.
+/// The reason a stream ended.
 enum End {
-    /// The client has closed it, or is out of reach.
+    /// The client closed the connection or is unreachable.
     Gone,
     Bye(ByeReason),
 }
@@ -119,47 +119,48 @@ impl Reader {
         open.end().await;
     }
 
-    /// Who the client is now, and what it may do.
+    /// Authenticates the client again and returns its current principal.
     fn now(&self, state: &State) -> Result<Principal, AuthError> {
         let (clock, auth) = (&self.shared.deps.store.env.clock, &self.shared.deps.auth);
         let (now, at) = (clock.monotonic(), clock.now());
         match self.principal.who() {
-            // The access token it came with ends before the session does.
+            // Check the session instead of the original access token, which expires earlier.
             Who::User(..) => auth.again(&self.principal, state, at).ok_or(AuthError::Invalid),
             Who::Root => Ok(self.principal.clone()),
             _ => auth.identify(Attempt { method: &Method::GET, headers: &self.credential, address: self.address, now, at }, state),
         }
     }
 
-    /// Whether the client may read a channel now.
+    /// Checks that the client may currently read a channel.
     fn may(&self, channel: &Channel) -> Result<(), ApiError> {
         let state = self.shared.deps.store.state();
         let principal = self.now(&state)?;
-        // What is not there is found out by whoever looks for it; only those who see everything are told so.
+        // A missing object is detected later, on subscribing. Only principals with cluster-wide permission may learn
+        // that it is missing.
         let at = channel.place(&state).unwrap_or(Scope::Everything);
         let permission = channel.permission();
         if principal.may(permission, &at) { Ok(()) } else { Err(refusal(&principal, permission, &at).into()) }
     }
 }
 
-/// A stream under way.
+/// An open stream.
 struct Open {
     reader: Reader,
     socket: WebSocket,
-    /// Among all readers of this server.
+    /// Unique among the stream clients of this server.
     id: u64,
     wake: Arc<Notify>,
     heard: Instant,
     subscriptions: Vec<Subscription>,
-    /// Outputs that are followed; each ends with its guard.
+    /// Active log subscriptions. Dropping a guard ends its subscription.
     logs: Vec<(Channel, DropGuard)>,
-    /// Where they come in. Made when the first is asked for: most streams follow none.
+    /// Channel for log frames. Created on the first log subscription, since most streams have none.
     output: Option<(mpsc::Sender<Utf8Bytes>, mpsc::Receiver<Utf8Bytes>)>,
-    /// Under which name the cluster keeps its place.
+    /// Name under which the cluster stores the client's position.
     subscriber: Option<String>,
-    /// What was acknowledged and the cluster does not know yet.
+    /// Acknowledged position that has not been persisted yet.
     acked: Option<u64>,
-    /// When a subscription with a pace may be told more.
+    /// The earliest time at which a throttled subscription may deliver again.
     due: Option<Instant>,
 }
 
@@ -173,7 +174,7 @@ impl Open {
         };
         if let Some(name) = subscriber {
             match Name::new(name) {
-                // Each user has names of its own.
+                // Subscriber names are scoped to the user.
                 Ok(name) => self.subscriber = Some(format!("{}/{name}", self.reader.user)),
                 Err(error) => {
                     self.refuse(None, ApiError::bad_request(format!("subscriber: {error}"))).await?;
@@ -215,7 +216,7 @@ impl Open {
         }
     }
 
-    /// The first message of the client.
+    /// Waits for the client's first message.
     async fn hello(&mut self) -> Result<FromClient, End> {
         loop {
             let came = self.socket.recv().await;
@@ -225,7 +226,7 @@ impl Open {
         }
     }
 
-    /// What came, if it says something.
+    /// Parses a received frame. Returns `None` for pings, pongs and malformed messages.
     async fn read(&mut self, came: Option<Result<Message, axum::Error>>) -> Result<Option<FromClient>, End> {
         let message = came.and_then(Result::ok).ok_or(End::Gone)?;
         self.heard = Instant::now();
@@ -249,7 +250,7 @@ impl Open {
                 if self.subscriber.is_none() {
                     return self.refuse(None, ApiError::bad_request("`ack` needs a `subscriber` in `hello`")).await;
                 }
-                // Nobody acknowledges what was not told yet.
+                // A client cannot acknowledge beyond the published index.
                 let seq = seq.min(self.reader.shared.streams.hub.told());
                 self.acked = self.acked.max(Some(seq));
                 Ok(())
@@ -299,7 +300,8 @@ impl Open {
         let pace = max_hz.map(|hz| (Instant::now(), Duration::from_secs_f64(1.0 / hz)));
         self.subscriptions.push(Subscription { feed: start.feed, seq: start.seq, pace });
         if is_new {
-            // From here on nothing is lost to it, though it should go before it acknowledges anything.
+            // Persist the start position, so that a new subscriber misses nothing even if it disconnects before its
+            // first acknowledgement.
             self.acked = self.acked.max(Some(start.seq));
         }
         let seq = match since {
@@ -317,7 +319,7 @@ impl Open {
         Ok(())
     }
 
-    /// `Acked` as a place in the log; and whether the cluster knows no place of this subscriber yet.
+    /// Resolves `Since::Acked` to a log position. Also returns whether the subscriber has no stored position yet.
     fn resolve(&self, channel: &Channel, since: Since) -> Result<(Since, bool), ApiError> {
         if since != Since::Acked {
             return Ok((since, false));
@@ -349,7 +351,8 @@ impl Open {
         let agents = shared.deps.agents.clone();
         let channel = channel.clone();
         shared.streams.tasks.spawn(async move {
-            // What it reads from goes with it: whoever writes into that would else wait for ever, once the client has left.
+            // Move the receiver into this future. Otherwise the writer would block forever after the client
+            // disconnects.
             let forward = async move {
                 while let Some(piece) = written.recv().await {
                     if let Some(text) = render::lines(&channel, &piece)
@@ -364,7 +367,7 @@ impl Open {
         Ok(())
     }
 
-    /// Sends what lies between the client's places and now; with `all`, also what a subscription does not want yet.
+    /// Sends all pending changes of every subscription. With `all`, ignores the subscriptions' rate limits.
     async fn deliver(&mut self, all: bool) -> Result<(), End> {
         let hub = self.reader.shared.streams.hub.clone();
         self.due = None;
@@ -394,7 +397,8 @@ impl Open {
         Ok(())
     }
 
-    /// What is done every [`LOOK`].
+    /// Runs every [`CHECK_INTERVAL`]: checks liveness and permissions, persists acknowledgements, and sends a heartbeat
+    /// if one is due.
     async fn look(&mut self, heartbeat: bool) -> Result<(), End> {
         if self.heard.elapsed() > SILENT_MAX {
             return Err(End::Bye(ByeReason::Silent));
@@ -414,13 +418,13 @@ impl Open {
         if heartbeat {
             let seq = self.reader.shared.streams.hub.told();
             self.deliver(true).await?;
-            // The fleet is counted at a pace of its own: up to here it may still have something to say.
+            // The fleet summary is published on its own timer, so it may still have updates up to this index.
             let is_told = |channel: &Channel| !channel.is_measured() && *channel != Channel::Fleet;
             for subscription in self.subscriptions.iter_mut().filter(|held| is_told(&held.feed.channel)) {
                 subscription.seq = subscription.seq.max(seq);
             }
             self.say(&FromServer::<()>::Bookmark { seq }).await?;
-            // A browser's scripts need not answer: the browser does.
+            // Browsers reply to pings automatically, without any script.
             self.message(Message::Ping(Default::default())).await?;
         }
         Ok(())
@@ -439,7 +443,8 @@ impl Open {
         });
     }
 
-    /// Has the cluster remember what was acknowledged. What is lost on the way is told again, which the client must expect.
+    /// Persists the acknowledged position. If the acknowledgement is lost, events are delivered again, which clients
+    /// must expect.
     async fn tell_acked(&mut self) {
         let (Some(subscriber), Some(seq)) = (&self.subscriber, self.acked.take()) else { return };
         let command = Command::AckEvents { subscriber: subscriber.clone(), seq };
@@ -470,7 +475,7 @@ impl Open {
         self.message(Message::Text(text)).await
     }
 
-    /// Nothing else is done for this client until it has taken the message: what comes meanwhile waits in the log.
+    /// Sends one frame and waits for the client to accept it. Meanwhile, new changes stay in the log.
     async fn message(&mut self, message: Message) -> Result<(), End> {
         match timeout(STALL_MAX, self.socket.send(message)).await {
             Ok(sent) => sent.map_err(|_| End::Gone),
@@ -479,7 +484,7 @@ impl Open {
     }
 
     async fn bye(&mut self, reason: ByeReason) {
-        // Not all at once: a server that stops sends thousands away.
+        // Add jitter, because a server that shuts down disconnects thousands of clients at once.
         let mut dice = [0u8; 2];
         self.reader.shared.deps.store.env.entropy.fill(&mut dice);
         let retry_ms = 500 + u64::from(u16::from_le_bytes(dice)) % 2500;
@@ -496,7 +501,7 @@ impl Open {
     }
 }
 
-/// Why there is no subscription.
+/// The reason a subscription was not created.
 enum Refused {
     Because(ApiError),
     End(End),
@@ -514,7 +519,7 @@ impl From<End> for Refused {
     }
 }
 
-/// Waits for ever where nothing is due.
+/// Sleeps until `due`, or forever if it is `None`.
 async fn until(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
@@ -522,7 +527,7 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// The next piece of an output that is followed; waits for ever where none is.
+/// Receives the next log frame, or waits forever if there has been no log subscription.
 async fn output(output: &mut Option<(mpsc::Sender<Utf8Bytes>, mpsc::Receiver<Utf8Bytes>)>) -> Option<Utf8Bytes> {
     match output {
         Some((_, pieces)) => pieces.recv().await,

@@ -1,5 +1,5 @@
-//! Tickets: a credential for one stream, for a browser that cannot send a header with a WebSocket and must not put its key
-//! into an address, which ends up in logs.
+//! Single-use tickets for opening a stream. A browser cannot send headers with a WebSocket, and must not put its API
+//! key in a URL, which ends up in logs.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,15 +10,16 @@ use optimus_common::api::stream::StreamTicket;
 use optimus_common::env::Entropy;
 use optimus_common::{Span, Timestamp};
 
-/// How long a ticket is good for.
+/// Lifetime of a ticket.
 pub const TICKET_TTL: Span = Span::secs(30);
-/// Most tickets at once; the oldest goes.
+/// Maximum number of outstanding tickets. At the limit, the oldest is dropped.
 const TICKETS_MAX: usize = 1024;
 
 struct Ticket {
     hash: blake3::Hash,
     expires_at: Timestamp,
-    /// The headers that got it. They are checked as if they had come with the stream.
+    /// The authentication headers of the request that created the ticket. They are checked as if the stream request had
+    /// sent them.
     credential: HeaderMap,
 }
 
@@ -39,7 +40,7 @@ impl Tickets {
         StreamTicket { ticket, expires_at, expires_in: TICKET_TTL }
     }
 
-    /// What a ticket stands for; it is used up by it.
+    /// Consumes a ticket and returns the credential that it stands for.
     pub fn redeem(&self, ticket: &str, now: Timestamp) -> Option<HeaderMap> {
         let hash = blake3::hash(ticket.as_bytes());
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,7 @@
-//! Users, roles, who has which where, and the question who may do what.
+//! RBAC handlers: users, roles, role bindings and access checks.
 //!
-//! Nobody gives, or takes over, more than they may do themselves: not by a role, nor by another user's password.
+//! A principal can never grant or gain more permissions than it has, whether through a role or by setting another
+//! user's password.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -44,12 +45,14 @@ fn held(grant: &Grant) -> HeldRole {
     HeldRole { role: grant.binding.role.clone(), at: shown(&grant.binding.scope), group }
 }
 
-/// Commits a change. What is kept to know the request again says nothing of a password in it.
+/// Commits an access change. The stored request fingerprint is blinded, so it reveals nothing about a password in the
+/// body.
 pub(crate) async fn change(ctx: &Ctx, body: &[u8], change: AccessChange) -> Result<Committed, ApiError> {
     change_what_is(ctx, body, |_| Ok(change)).await
 }
 
-/// The same of something that has to be there. A repeated request gets its answer, though it is gone by then.
+/// Like [`commit_change`], for a change that depends on an existing object. A retry gets the stored result even if the
+/// object is gone by then.
 pub(crate) async fn change_what_is(
     ctx: &Ctx,
     body: &[u8],
@@ -60,6 +63,7 @@ pub(crate) async fn change_what_is(
     idempotency::commit(ctx, identity, &query, |state| change(state).map(Command::Access)).await
 }
 
+/// Reads and parses a JSON body. The returned bytes are zeroized on drop.
 pub(crate) async fn body<T: serde::de::DeserializeOwned + serde::Serialize>(ctx: &mut Ctx) -> Result<(Zeroizing<Vec<u8>>, T), ApiError> {
     let body = ctx.take_body();
     let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
@@ -73,7 +77,7 @@ pub(crate) fn attempt(ctx: &Ctx) -> Attempt<'_> {
     Attempt { method: &ctx.parts.method, headers: &ctx.parts.headers, address, now, at }
 }
 
-/// Refuses to hand on what the principal may not do.
+/// Prevents privilege escalation: fails unless the principal has all the permissions in `may` in the given scope.
 fn within(principal: &Principal, may: Permissions, at: &Scope) -> Result<(), ApiError> {
     match may.iter().find(|permission| !principal.may(*permission, at)) {
         None => Ok(()),
@@ -84,7 +88,8 @@ fn within(principal: &Principal, may: Permissions, at: &Scope) -> Result<(), Api
     }
 }
 
-/// Refuses to act on a user who may do more than the principal, or would if enabled: as him one could do it all.
+/// Fails if `user` has more permissions than the principal, or would have once enabled. Taking over that account would
+/// escalate privileges.
 pub(crate) fn over(ctx: &Ctx, state: &State, user: &UserName) -> Result<(), ApiError> {
     Grants::held_by(&state.access, user).0.iter().try_for_each(|grant| within(ctx.principal(), grant.may, &grant.binding.scope))
 }
@@ -93,7 +98,7 @@ fn text(value: SecretValue) -> Zeroizing<String> {
     Zeroizing::new(value.reveal().to_owned())
 }
 
-/// Who you are, and what you may do.
+/// Show your identity and permissions.
 #[utoipa::path(get, path = "/v1/me", tag = "access", operation_id = "whoami", responses((status = 200, body = Me)))]
 pub(crate) async fn whoami(ctx: Ctx) -> Result<Response, ApiError> {
     let principal = ctx.principal();
@@ -108,7 +113,7 @@ pub(crate) async fn whoami(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(ctx.store().state().index, &Me { user, session, key, roles, permissions })
 }
 
-/// Change your own password. Your other sessions end.
+/// Change your own password. This ends your other sessions.
 #[utoipa::path(put, path = "/v1/me/password", tag = "access", operation_id = "change_password", params(ChangeQuery),
     request_body = PasswordRequest, responses((status = 200, body = User)))]
 pub(crate) async fn change_password(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -150,7 +155,7 @@ pub(crate) fn user_name(ctx: &Ctx) -> Result<UserName, ApiError> {
     UserName::new(ctx.param("user")?).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
-/// The users, by name, with what they may do.
+/// List users by name, with their roles.
 #[utoipa::path(get, path = "/v1/users", tag = "access", operation_id = "list_users", params(ListQuery),
     responses((status = 200, body = Page<User>)))]
 pub(crate) async fn list_users(ctx: Ctx) -> Result<Response, ApiError> {
@@ -162,7 +167,7 @@ pub(crate) async fn list_users(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(user(&state, name, row)))?)
 }
 
-/// One user, with what they may do.
+/// Get a user and their roles.
 #[utoipa::path(get, path = "/v1/users/{user}", tag = "access", operation_id = "get_user", params(ReadQuery),
     responses((status = 200, body = User)))]
 pub(crate) async fn get_user(ctx: Ctx) -> Result<Response, ApiError> {
@@ -172,7 +177,7 @@ pub(crate) async fn get_user(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &the_user(&state, &name)?)
 }
 
-/// Add a user. They may do nothing until they are given a role.
+/// Add a user. A new user has no permissions until given a role.
 #[utoipa::path(post, path = "/v1/users", tag = "access", operation_id = "add_user", params(ChangeQuery), request_body = NewUser,
     responses((status = 201, body = User)))]
 pub(crate) async fn add_user(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -187,7 +192,7 @@ pub(crate) async fn add_user(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Set another password for a user, disable or enable them.
+/// Set a user's password, or disable or enable the user.
 #[utoipa::path(put, path = "/v1/users/{user}", tag = "access", operation_id = "set_user", params(ChangeQuery),
     request_body = UserRequest, responses((status = 200, body = User)))]
 pub(crate) async fn set_user(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -203,7 +208,7 @@ pub(crate) async fn set_user(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.shown(&ctx, &the_user(&committed.state, &name)?)
 }
 
-/// Remove a user, with their roles, sessions and keys.
+/// Remove a user together with their role bindings, sessions and API keys.
 #[utoipa::path(delete, path = "/v1/users/{user}", tag = "access", operation_id = "remove_user", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_user(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -223,7 +228,7 @@ fn own_role((name, row): (&Name, &std::sync::Arc<state::access::Role>)) -> acces
     access::Role { name: name.clone(), built_in: false, about: None, permissions: row.permissions.iter().cloned().collect() }
 }
 
-/// The roles there are, the built-in ones first.
+/// List roles, starting with the built-in ones.
 #[utoipa::path(get, path = "/v1/roles", tag = "access", operation_id = "list_roles", params(ListQuery),
     responses((status = 200, body = Page<access::Role>)))]
 pub(crate) async fn list_roles(ctx: Ctx) -> Result<Response, ApiError> {
@@ -231,14 +236,14 @@ pub(crate) async fn list_roles(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let request = query.page(&ctx, "roles")?;
     let all = Rank::ALL.into_iter().map(built_in).chain(state.access.roles.iter().map(own_role));
-    // By its place: the last one seen may be gone.
+    // Compare by sort position, because the last role returned may have been removed.
     let place = |name: &str| (Rank::of(name).map_or(Rank::ALL.len(), |rank| rank as usize), name.to_owned());
     let after = request.after.as_deref().map(place);
     let rows = all.filter(|role| after.as_ref().is_none_or(|after| place(role.name.as_str()) > *after));
     ctx.page(&request.list(state.index, rows, |role| role.name.to_string(), Some)?)
 }
 
-/// One role.
+/// Get a role.
 #[utoipa::path(get, path = "/v1/roles/{role}", tag = "access", operation_id = "get_role", params(ReadQuery),
     responses((status = 200, body = access::Role)))]
 pub(crate) async fn get_role(ctx: Ctx) -> Result<Response, ApiError> {
@@ -254,7 +259,7 @@ pub(super) fn the_role(state: &State, name: &Name) -> Result<access::Role, ApiEr
     Rank::of(name.as_str()).map(built_in).or_else(own).ok_or_else(missing)
 }
 
-/// Make a role, or set what it may do.
+/// Create a role or set its permissions.
 #[utoipa::path(put, path = "/v1/roles/{role}", tag = "access", operation_id = "set_role", params(ChangeQuery),
     request_body = RoleRequest, responses((status = 200, body = access::Role)))]
 pub(crate) async fn set_role(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -273,7 +278,7 @@ pub(crate) async fn set_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.shown(&ctx, &the_role(&committed.state, &name)?)
 }
 
-/// Remove a role that nobody has.
+/// Remove a role that has no bindings.
 #[utoipa::path(delete, path = "/v1/roles/{role}", tag = "access", operation_id = "remove_role", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_role(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -294,14 +299,14 @@ fn show_binding(binding: &state::Binding, since: optimus_common::Timestamp) -> B
     Binding { id: binding_id(binding), user, group, role: binding.role.clone(), at: shown(&binding.scope), since }
 }
 
-/// Who has which role where.
+/// List role bindings.
 #[utoipa::path(get, path = "/v1/bindings", tag = "access", operation_id = "list_bindings", params(ListQuery),
     responses((status = 200, body = Page<Binding>)))]
 pub(crate) async fn list_bindings(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "bindings")?;
     let state = ctx.read(query.fresh()).await?;
-    // All of a binding is its place, which it has also when it was taken away meanwhile.
+    // The cursor is the whole binding, so it stays valid even if that binding has been removed.
     let after = request.after.as_deref().map(serde_json::from_str::<state::Binding>).transpose();
     let after = after.map_err(|_| ApiError::bad_request("query: page_token is not one of ours"))?;
     let rows = state.access.bindings.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
@@ -314,7 +319,7 @@ pub(crate) async fn list_bindings(ctx: Ctx) -> Result<Response, ApiError> {
     )?)
 }
 
-/// Give a user, or a group of the identity provider, a role: everywhere, in a project or in one environment.
+/// Bind a role to a user or an identity provider group: cluster-wide, in a project or in one environment.
 #[utoipa::path(post, path = "/v1/bindings", tag = "access", operation_id = "bind_role", params(ChangeQuery), request_body = BindingRequest,
     responses((status = 200, body = Binding)))]
 pub(crate) async fn bind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -334,7 +339,7 @@ pub(crate) async fn bind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.answer(&ctx, &show_binding(&binding, since))
 }
 
-/// Take a role away again.
+/// Remove a role binding.
 #[utoipa::path(delete, path = "/v1/bindings/{binding}", tag = "access", operation_id = "unbind_role", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn unbind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -354,15 +359,15 @@ pub(crate) async fn unbind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct CheckQuery {
-    /// Whose access; unset: yours.
+    /// The user to check. Defaults to the caller.
     pub user: Option<UserName>,
-    /// Such as `deploy`; GET /v1/roles names them all.
+    /// The permission, such as `deploy`. `GET /v1/roles` lists all permissions.
     pub permission: String,
     pub project: Option<Name>,
     pub environment: Option<Name>,
 }
 
-/// Whether somebody may do something in a place, and by which role.
+/// Check whether a user has a permission in a scope, and through which role.
 #[utoipa::path(get, path = "/v1/access:check", tag = "access", operation_id = "check_access", params(CheckQuery),
     responses((status = 200, body = AccessCheck)))]
 pub(crate) async fn check_access(ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,4 +1,4 @@
-//! What can be done to a workload that is there: scale, restart, stop, remove.
+//! Actions on an existing workload: scale, restart, stop and remove.
 
 use axum::response::Response;
 use optimus_common::api::v1::{ActionAnswer, FieldError, ScaleRequest};
@@ -13,7 +13,7 @@ use crate::api::idempotency::{self, ChangeQuery, Identity};
 use crate::api::json;
 use crate::api::problem::ApiError;
 
-/// Set how many copies of a workload run, or the limits of its copies, which take them on as they run.
+/// Set a workload's replica count or resource limits. New limits apply to running replicas without a restart.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:scale", tag = "workloads",
     operation_id = "scale_workload", params(ChangeQuery), request_body = ScaleRequest, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -38,7 +38,7 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     act(ctx, &bytes, Command::Scale { key, copies, deployment }).await
 }
 
-/// The command, if what it makes of the spec keeps its rules.
+/// Returns the command if the resized spec is valid.
 fn resized(state: &State, command: Command) -> Result<Command, ApiError> {
     let Command::Resize { key, limits, .. } = &command else { return Ok(command) };
     let Some(release) = state.workload(key).and_then(|w| state.release(key, w.release)) else { return Ok(command) };
@@ -51,7 +51,7 @@ fn resized(state: &State, command: Command) -> Result<Command, ApiError> {
     }
 }
 
-/// Restart all copies of a workload, a few at a time.
+/// Restart all replicas of a workload, a few at a time.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restart", tag = "workloads",
     operation_id = "restart_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn restart_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -61,7 +61,7 @@ pub(crate) async fn restart_workload(mut ctx: Ctx) -> Result<Response, ApiError>
     act(ctx, &bytes, Command::Restart { key, deployment }).await
 }
 
-/// Stop all copies of a workload; deploy or restart start them again.
+/// Stop all replicas of a workload. A deploy or restart starts them again.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:stop", tag = "workloads",
     operation_id = "stop_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn stop_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -70,7 +70,7 @@ pub(crate) async fn stop_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     act(ctx, &bytes, Command::StopWorkload { key }).await
 }
 
-/// Stop a workload and remove it once its last copy is gone.
+/// Stop a workload and remove it once its last replica has ended.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads",
     operation_id = "remove_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn remove_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -79,7 +79,7 @@ pub(crate) async fn remove_workload(mut ctx: Ctx) -> Result<Response, ApiError> 
     act(ctx, &bytes, Command::RemoveWorkload { key }).await
 }
 
-/// These take no parameters in a body; `{}` or nothing is fine.
+/// Reads the body of an action that takes no parameters. Accepts only `{}` or an empty body.
 pub(crate) async fn no_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
@@ -92,23 +92,24 @@ pub(crate) async fn no_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
     Ok(bytes)
 }
 
+/// Commits a workload command and responds with the deployment that it started or changed, if any.
 pub(crate) async fn act(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
     let follows = match &command {
         Command::Restart { key, .. } | Command::Steer { key, .. } => Some((key.clone(), None)),
-        // Beside a release that failed and was left it starts none.
+        // Scaling starts no deployment if a failed release was left in place.
         Command::Scale { key, deployment, .. } => Some((key.clone(), Some(*deployment))),
         _ => None,
     };
     commit(ctx, body, follows, |_| Ok(command)).await
 }
 
-/// The same for a command that depends on the state.
+/// Like [`commit_action`], for a command that depends on the state.
 pub(crate) async fn act_on(ctx: Ctx, body: &[u8], command: impl FnOnce(&State) -> Result<Command, ApiError>) -> Result<Response, ApiError> {
     commit(ctx, body, None, command).await
 }
 
-/// `follows`: a workload whose deployment the command starts, or gives another number to reach. With an id no other one that is over
-/// is shown.
+/// `follows` names a workload whose deployment the command starts or gives a new replica count. If it includes a
+/// deployment id, a finished deployment is returned only if it has that id.
 async fn commit(
     ctx: Ctx,
     body: &[u8],

@@ -1,4 +1,4 @@
-//! Looking at copies.
+//! Handlers for listing and inspecting allocations (replicas).
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::api::problem::ApiError;
 
 reads! {
     CopiesQuery pages {
-        /// Ended copies too.
+        /// Include replicas that have ended.
         #[serde(default)]
         pub all: bool,
     }
@@ -24,28 +24,28 @@ reads! {
 
 reads! {
     AllocationsQuery pages {
-        /// Only this project.
+        /// Filter by project.
         pub project: Option<Name>,
-        /// Only environments of this name.
+        /// Filter by environment name.
         pub environment: Option<Name>,
-        /// Only workloads of this name.
+        /// Filter by workload name.
         pub workload: Option<Name>,
-        /// Only copies on this node (id or name).
+        /// Filter by node (id or name).
         pub node: Option<String>,
-        /// Ended copies too.
+        /// Include replicas that have ended.
         #[serde(default)]
         pub all: bool,
     }
 }
 
-/// Copies of one workload, by slot and age.
+/// Returns a workload's allocations, sorted by slot and age.
 pub(crate) fn of_workload(state: &State, key: &WorkloadKey) -> Vec<Arc<Alloc>> {
     let mut allocs: Vec<Arc<Alloc>> = state.allocs_of(key).cloned().collect();
     allocs.sort_by_key(|alloc| (alloc.index, alloc.id));
     allocs
 }
 
-/// The copies of a workload.
+/// List a workload's replicas.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations", tag = "allocations",
     operation_id = "list_workload_allocations", params(CopiesQuery), responses((status = 200, body = Page<Allocation>)))]
 pub(crate) async fn list_workload_allocations(ctx: Ctx) -> Result<Response, ApiError> {
@@ -68,7 +68,7 @@ fn parse_place(text: &str) -> Result<(u32, AllocId), ApiError> {
     parsed.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
 }
 
-/// The copies of all workloads, oldest first.
+/// List the replicas of all workloads, oldest first.
 #[utoipa::path(get, path = "/v1/allocations", tag = "allocations", operation_id = "list_allocations", params(AllocationsQuery),
     responses((status = 200, body = Page<Allocation>)))]
 pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
@@ -93,7 +93,8 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// A copy by id, or by name (`web-0`): of several in one slot, the one that should run, newest first.
+/// Finds an allocation by id or name (`web-0`). If a slot has several, prefers the one that should be running, then the
+/// newest.
 pub(crate) fn find(state: &State, key: &WorkloadKey, wanted: &str) -> Result<Arc<Alloc>, ApiError> {
     workloads::row(state, key)?;
     if let Ok(id) = wanted.parse::<AllocId>()
@@ -113,7 +114,7 @@ pub(crate) fn find(state: &State, key: &WorkloadKey, wanted: &str) -> Result<Arc
     })
 }
 
-/// One copy, by id or name.
+/// Get a replica by id or name.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}", tag = "allocations",
     operation_id = "get_allocation", params(ReadQuery), responses((status = 200, body = Allocation)))]
 pub(crate) async fn get_allocation(ctx: Ctx) -> Result<Response, ApiError> {
@@ -124,7 +125,7 @@ pub(crate) async fn get_allocation(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::allocation(&state, &alloc))
 }
 
-/// Why a copy is as it is.
+/// Explain a replica's current state.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:explain",
     tag = "allocations", operation_id = "explain_allocation", params(ReadQuery), responses((status = 200, body = Explanation)))]
 pub(crate) async fn explain_allocation(ctx: Ctx) -> Result<Response, ApiError> {

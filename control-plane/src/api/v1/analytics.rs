@@ -1,4 +1,4 @@
-//! How the API of this server did lately.
+//! Handler for this server's recent API statistics.
 
 use axum::response::Response;
 use optimus_common::api::analytics::{Analytics, BreakerView};
@@ -7,7 +7,8 @@ use crate::api::analytics::Found;
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
 
-/// What this server was asked in the last half hour to hour: latency and errors by route, the slowest requests, who asked most.
+/// Show this server's request statistics for the last 30 to 60 minutes: latency and errors by route, the slowest
+/// requests and the busiest clients.
 #[utoipa::path(get, path = "/v1/analytics", tag = "server", operation_id = "get_analytics", responses((status = 200, body = Analytics)))]
 pub(crate) async fn get_analytics(ctx: Ctx) -> Result<Response, ApiError> {
     let Found { since, requests, errors, routes, slowest, clients } = ctx.shared.analytics.look(ctx.store().env.clock.now());

@@ -1,4 +1,4 @@
-//! Uploads of artifacts.
+//! Handlers for listing and uploading artifacts.
 
 use std::ops::Bound;
 
@@ -23,9 +23,9 @@ use crate::artifacts::{Artifacts, ReceiveError, TellError};
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PartQuery {
-    /// Where the part begins: at most `received`.
+    /// Byte offset of this part. Must not exceed `received`.
     offset: u64,
-    /// Size of the whole artifact.
+    /// Total size of the artifact in bytes.
     size: u64,
 }
 
@@ -45,7 +45,8 @@ fn shown(artifacts: &Artifacts, state: &State, digest: Digest) -> Artifact {
     }
 }
 
-/// The artifacts that releases run from, or may, by digest. For those who may deploy everywhere: who knows a digest can run it.
+/// List the artifacts available to releases, by digest. Requires cluster-wide deploy permission, because anyone who
+/// knows a digest can run the artifact.
 #[utoipa::path(get, path = "/v1/artifacts", tag = "artifacts", operation_id = "list_artifacts", params(ListQuery),
     responses((status = 200, body = Page<Artifact>)))]
 pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
@@ -58,7 +59,8 @@ pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(digest, _)| digest.to_string(), |(digest, _)| Some(shown(artifacts, &state, *digest)))?)
 }
 
-/// How far an artifact has come: where an upload to this server goes on, and whether most servers hold it.
+/// Get an artifact's status: the offset at which an upload to this server resumes, and whether a majority of servers
+/// stores it.
 #[utoipa::path(get, path = "/v1/artifacts/{digest}", tag = "artifacts", operation_id = "get_artifact",
     responses((status = 200, body = Artifact)))]
 pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
@@ -67,10 +69,10 @@ pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &shown(&ctx.shared.deps.artifacts, &state, digest))
 }
 
-/// Upload a part of an artifact, at most 8 MiB.
+/// Upload one part of an artifact, at most 8 MiB.
 ///
-/// To any server; all parts of one to the same. After the last the file is checked against its digest and flushed. It can
-/// be deployed once `stored` is true: ask for it until then.
+/// Any server accepts uploads, but all parts of an artifact must go to the same server. After the last part, the file
+/// is verified against its digest and flushed to disk. Poll the artifact until `stored` is true before deploying it.
 #[utoipa::path(put, path = "/v1/artifacts/{digest}", tag = "artifacts", operation_id = "put_artifact", params(PartQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"), responses((status = 200, body = Artifact)))]
 pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -79,7 +81,7 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
     let mut body = ctx.take_body();
     let artifacts = ctx.shared.deps.artifacts.clone();
     let whole = if artifacts.files.held(digest) == Some(size) {
-        true // sent again
+        true // already uploaded
     } else {
         let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(refused)?;
         let mut taken = 0;

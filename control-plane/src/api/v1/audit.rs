@@ -1,4 +1,4 @@
-//! Who did what.
+//! Audit log handlers, and verification of the log's hash chain.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::auth::signing;
 
 reads! {
     AuditQuery pages {
-        /// Only rows after this number, the oldest first. Unset: the newest first.
+        /// Return only entries after this number, oldest first. By default, entries are returned newest first.
         pub after: Option<u64>,
-        /// Only what this user did, or was denied.
+        /// Return only this user's actions and denied attempts.
         pub user: Option<String>,
     }
 }
@@ -32,7 +32,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A row for people, and what it was hashed from.
+/// Converts an audit row to its human-readable form, including the bytes that were hashed.
 pub(crate) fn record(number: u64, row: &AuditRow) -> AuditRecord {
     let AuditRow { entry, hash } = row;
     let AuditEntry { at, actor, named, result, change, times } = entry;
@@ -56,9 +56,11 @@ pub(crate) fn record(number: u64, row: &AuditRow) -> AuditRecord {
     }
 }
 
-/// Everything that was changed through the API, and everything that was denied: who, from where, what, and what came of it.
+/// List the audit log: every change made through the API and every denied request, with the user, address, action and
+/// result.
 ///
-/// The rows are a chain: each holds the hash of the one before. The newest 10,000 are kept here; export them to keep them longer.
+/// The entries form a hash chain: each one's hash covers the previous hash. The newest 10,000 are retained. Export them
+/// to keep them longer.
 #[utoipa::path(get, path = "/v1/audit", tag = "access", operation_id = "list_audit", params(AuditQuery),
     responses((status = 200, body = Page<AuditRecord>)))]
 pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
@@ -87,9 +89,9 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page?)
 }
 
-/// The end of the audit log, signed. Kept elsewhere, it shows later whether the log still says the same.
+/// Get the signed head of the audit log. Store it elsewhere to verify later that the log has not been altered.
 ///
-/// The leader writes it into its own log every minute in which there was a new row.
+/// The leader also writes the head to its own log, once a minute if there are new entries.
 #[utoipa::path(get, path = "/v1/audit/head", tag = "access", operation_id = "get_audit_head",
     responses((status = 200, body = AuditHead)))]
 pub(crate) async fn get_audit_head(ctx: Ctx) -> Result<Response, ApiError> {
@@ -97,10 +99,11 @@ pub(crate) async fn get_audit_head(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(ctx.store().state().index, &AuditHead { number, signed })
 }
 
-/// How often the end of the audit log is told.
+/// Interval for logging the head of the audit log.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// Writes the end of the audit log into the server's log while it leads: what goes from there elsewhere bears witness.
+/// While this server is the leader, writes the signed audit log head to the server log. Once shipped elsewhere, that
+/// log is evidence against tampering.
 pub(crate) async fn tell_head(shared: Arc<Shared>, shutdown: CancellationToken) {
     let store = &shared.deps.store;
     let mut told = store.state().audit.newest;
@@ -122,13 +125,13 @@ pub(crate) async fn tell_head(shared: Arc<Shared>, shutdown: CancellationToken) 
     }
 }
 
-/// Follows the chain of exported rows.
+/// Verifies the hash chain of exported audit records.
 #[derive(Debug, Default)]
 pub struct Chain {
     before: Option<(u64, Vec<u8>)>,
 }
 
-/// Where a chain is broken.
+/// A break in the audit hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
     #[error("rows {from} to {to} are missing")]
@@ -138,15 +141,15 @@ pub enum Broken {
 }
 
 impl Chain {
-    /// Number and hash, in hex, of the last row.
+    /// Returns the number and hex-encoded hash of the last verified record.
     pub fn last(&self) -> Option<(u64, String)> {
         self.before.as_ref().map(|(number, hash)| (*number, hex(hash)))
     }
 
-    /// Takes the next row. The first one is taken at its word: what was before it is not here.
+    /// Verifies the next record. The first record's hash is trusted if its predecessor is not in the export.
     ///
     /// # Errors
-    /// [`Broken`].
+    /// [`AuditChainError`] if records are missing or were altered.
     pub fn follow(&mut self, row: &AuditRecord) -> Result<(), Broken> {
         let changed = || Broken::Changed(row.number);
         let sealed = STANDARD.decode(&row.sealed).map_err(|_| changed())?;
@@ -161,7 +164,7 @@ impl Chain {
         let hash = (0..row.hash.len()).step_by(2).map(|at| u8::from_str_radix(row.hash.get(at..at + 2)?, 16).ok());
         let hash = hash.collect::<Option<Vec<u8>>>().ok_or_else(changed)?;
         let hashed = before.is_none_or(|before| optimus_core::state::audit::chain(before, row.number, &entry) == hash);
-        // What people read must be what was hashed.
+        // The human-readable fields must match the hashed bytes.
         if !hashed || record(row.number, &AuditRow { entry, hash: hash.clone() }) != *row {
             return Err(changed());
         }

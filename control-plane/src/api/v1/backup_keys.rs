@@ -1,4 +1,4 @@
-//! What opens backups: the passwords of repositories, and the recovery key.
+//! Handlers for backup keys: repository passwords and the recovery key.
 
 use axum::response::Response;
 use optimus_common::api::v1::{BackupKeyAnswer, RecoveryKey, RecoveryKeyRequest};
@@ -13,8 +13,8 @@ use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::backups::Keys;
 
-/// Give the repositories of an environment another password. Each takes it when it is next written to; the one before opens it
-/// until its next removal of old backups.
+/// Rotate the password of an environment's backup repositories. Each repository adopts the new password at its next
+/// write. The old password stays valid until the repository is next pruned.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}:rotate-backup-key", tag = "backups", operation_id = "rotate_backup_key",
     params(ChangeQuery), responses((status = 200, body = BackupKeyAnswer)))]
 pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -37,7 +37,7 @@ pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError
     committed.answer(&ctx, &BackupKeyAnswer { index: committed.index(), created_at: key.created_at })
 }
 
-/// When the recovery key was made, and what tests a key that somebody holds.
+/// Get the recovery key's creation time and the data needed to verify a copy of the key.
 #[utoipa::path(get, path = "/v1/backups/recovery-key", tag = "backups", operation_id = "get_recovery_key", params(ReadQuery),
     responses((status = 200, body = RecoveryKey)))]
 pub(crate) async fn get_recovery_key(ctx: Ctx) -> Result<Response, ApiError> {
@@ -54,8 +54,8 @@ fn shown_key(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
     Ok(RecoveryKey { created_at, salt: access.salt, check })
 }
 
-/// Take on another recovery key. Each repository lets its holder in from its next backup on; the one before stays good for
-/// what is there.
+/// Set a new recovery key. Each repository accepts it from its next backup on. The previous key stays valid for
+/// existing backups.
 #[utoipa::path(put, path = "/v1/backups/recovery-key", tag = "backups", operation_id = "set_recovery_key", params(ChangeQuery),
     request_body = RecoveryKeyRequest, responses((status = 200, body = RecoveryKey)))]
 pub(crate) async fn set_recovery_key(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,4 +1,4 @@
-//! Backups: made, listed, looked into, restored.
+//! Handlers for creating, listing, browsing and restoring backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,14 +36,14 @@ use crate::api::{access, json, watch};
 use crate::auth::{Permission, Scope};
 use crate::backups::{self, Keys, Place};
 
-/// Until then the archive of a backup waits for its first piece; then the answer begins without it.
+/// Maximum time that a download waits for its first chunk. After that, the response starts without it.
 const ANSWER_BEGINS: Duration = Duration::from_secs(20);
 
 fn row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupRow>, ApiError> {
     state.backups.get(key).ok_or_else(|| Refusal::NoBackups(key.clone()).into())
 }
 
-/// A backup by the beginning of its id.
+/// Finds a recovery point by a prefix of its id.
 fn point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let shown: String = id.chars().take(64).collect();
     row.point(id).ok_or_else(|| {
@@ -52,7 +52,7 @@ fn point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<
     })
 }
 
-/// The workloads that have backups, or say that they want them, by project, environment and name.
+/// List workloads that have backups or are configured for them, by project, environment and name.
 #[utoipa::path(get, path = "/v1/backups", tag = "backups", operation_id = "list_backups", params(ScopedQuery),
     responses((status = 200, body = Page<Backups>)))]
 pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
@@ -62,7 +62,7 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let wanted = |key: &WorkloadKey| query.takes(&key.project, &key.environment) && ctx.sees(key);
-    // Of some that are gone only the data is left that is held for a while.
+    // Hide removed workloads whose only remaining data is waiting for deletion.
     let is_over = |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.let_go.is_empty() && state.workload(key).is_none();
     let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| wanted(key) && !is_over(key, row));
     let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::backups(&state, key, row)))?;
@@ -71,13 +71,13 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
 
 reads! {
     PointsQuery pages {
-        /// Also copies in further places of backups that are listed.
+        /// Also list copies of the listed backups at other destinations.
         #[serde(default)]
         pub copies: bool,
     }
 }
 
-/// The backups of a workload that can be restored, newest first.
+/// List a workload's recovery points, newest first.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backups", tag = "backups",
     operation_id = "list_recovery_points", params(PointsQuery), responses((status = 200, body = Page<RecoveryPoint>)))]
 pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError> {
@@ -104,8 +104,8 @@ fn the_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, A
     run.ok_or_else(|| ApiError::not_found(format!("{key} has no run {number} of its backups; ended ones are kept for a while only")))
 }
 
-/// Something that is, or was, done with the backups of a workload. With `index` or If-None-Match, and `wait`: as soon as it
-/// changed.
+/// Get a running or finished backup operation of a workload. To wait for a change, pass `wait` with `index` or
+/// `If-None-Match`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-runs/{number}", tag = "backups",
     operation_id = "get_backup_run", params(WatchQuery), responses((status = 200, body = BackupRun)))]
 pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
@@ -120,7 +120,7 @@ pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &the_run(&state, &key, number)?)
 }
 
-/// How far a run is, as its agent says.
+/// Get the progress of a backup operation, as reported by its agent.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-runs/{number}/progress", tag = "backups",
     operation_id = "get_backup_progress", params(ReadQuery), responses((status = 200, body = BackupProgress)))]
 pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> {
@@ -133,7 +133,7 @@ pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> 
     let Some(node) = run.node.filter(|_| run.phase == state::BackupPhase::Working) else {
         return ctx.json(state.index, &BackupProgress::default());
     };
-    // The very order of the leader: an agent that works on it tells how that is going.
+    // Send the same request as the leader did. An agent that is already working on it replies with its progress.
     let order = backups::order_of(&state, &Keys(ctx.shared.deps.secrets.clone()), &key, run, node).map_err(ApiError::conflict)?;
     let said = ctx.shared.deps.agents.backup(node, order).await?.recv().await;
     let progress = match said {
@@ -146,7 +146,7 @@ pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> 
     ctx.json(state.index, &progress)
 }
 
-/// Commits the wish for a run.
+/// Commits a request for a backup run and responds with that run.
 async fn ask(
     ctx: &Ctx,
     bytes: &[u8],
@@ -155,7 +155,7 @@ async fn ask(
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let identity = Identity::of(ctx, bytes)?;
-    let id = RunId(identity.id().0); // a retry asks for the same run
+    let id = RunId(identity.id().0); // a retry requests the same run
     let committed = idempotency::commit(ctx, identity, &query, |state| {
         let task = task(state)?;
         Ok(Command::Backup { key: key.clone(), step: BackupStep::Ask { id, task, trigger: Trigger::Request } })
@@ -174,8 +174,8 @@ async fn ask(
     Ok(committed.began(ctx, answer, Some(Work::Backup(key, run))))
 }
 
-/// Back up the volumes of a workload now, or directories of a node that are no workload's. One thing is done after the other with
-/// the backups of a workload.
+/// Back up a workload's volumes now, or node directories that belong to no workload. Backup operations on one workload
+/// run one at a time.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:backup", tag = "backups", operation_id = "back_up",
     params(ChangeQuery), request_body = Option<BackupRequest>, responses((status = 200, body = BackupAnswer)))]
 pub(crate) async fn back_up(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -208,7 +208,8 @@ pub(crate) async fn back_up(mut ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-/// The backup a request means. If it does not name one, a copy takes the place of what cannot be had now.
+/// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
+/// substitutes for an unavailable original.
 fn chosen<'a>(state: &'a State, key: &WorkloadKey, request: &RestoreRequest) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = row(state, key)?;
     let at_hand = |point: &&Arc<state::RecoveryPoint>| {
@@ -237,7 +238,8 @@ async fn restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), Api
     Ok((bytes, request))
 }
 
-/// Restore a backup: in place of what is there, which is kept beside it, or beside it.
+/// Restore a backup, either in place or next to the current data. An in-place restore keeps the replaced data
+/// alongside.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restore", tag = "backups", operation_id = "restore",
     params(ChangeQuery), request_body = Option<RestoreRequest>, responses((status = 200, body = BackupAnswer)))]
 pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -261,7 +263,7 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-/// Check that everything is there which the backups need.
+/// Check that the repository contains all data that the backups need.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:check-backups", tag = "backups",
     operation_id = "check_backups", params(ChangeQuery), request_body = Option<CheckBackupsRequest>,
     responses((status = 200, body = BackupAnswer)))]
@@ -277,7 +279,7 @@ pub(crate) async fn check_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-/// Restore the newest backup on trial, where nothing else is, have the workload's check look at it, and remove it again.
+/// Run a restore drill: restore the newest backup to a scratch location, run the workload's check on it, and remove it.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:drill-backup", tag = "backups",
     operation_id = "drill_backup", params(ChangeQuery), request_body = Option<DrillBackupRequest>,
     responses((status = 200, body = BackupAnswer)))]
@@ -290,13 +292,14 @@ pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
         .await
 }
 
-/// Remove backups, each with its copies in further places. Their data goes a week later. Needs `remove` as well.
+/// Remove backups together with their copies at other destinations. Their data is deleted a week later. Also requires
+/// the `remove` permission.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:remove-backups", tag = "backups",
     operation_id = "remove_backups", params(ChangeQuery), request_body = RemoveBackupsRequest,
     responses((status = 200, body = RemoveBackupsAnswer)))]
 pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
-    // Who was let in to make backups cannot take them away.
+    // Permission to create backups does not include deleting them.
     ctx.allow(Permission::Remove, &Scope::Environment(key.project.clone(), key.environment.clone()))?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
@@ -323,7 +326,7 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.answer(&ctx, &RemoveBackupsAnswer { index, changed, backups, loses })
 }
 
-/// The backups that are named, or have a copy that is: there may be nothing left of them but copies.
+/// Resolves ids of backups or of their copies to the originals' ids. An original may survive only in its copies.
 fn originals(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<BTreeSet<String>, ApiError> {
     let mut whole: BTreeMap<&str, &str> = BTreeMap::new();
     for point in &row.points {
@@ -336,7 +339,7 @@ fn originals(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<BTr
     named.iter().map(original).collect()
 }
 
-/// The newest backup, or the newest copy of one in a place that somebody names.
+/// Returns the newest backup, or the newest copy at the destination `copies_in`.
 fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = row(state, key)?;
     let Some(place) = copies_in else {
@@ -350,7 +353,7 @@ fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -
     })
 }
 
-/// Asks the agent that has the repository of a backup, and waits for its answer.
+/// Sends a backup operation to the agent that has the recovery point's repository, and waits for the result.
 async fn answer(ctx: &Ctx, state: &State, key: &WorkloadKey, point: &state::RecoveryPoint, errand: Errand) -> Result<Answer, ApiError> {
     let keys = Keys(ctx.shared.deps.secrets.clone());
     let id = RunId(ctx.store().env.new_id());
@@ -365,7 +368,7 @@ async fn answer(ctx: &Ctx, state: &State, key: &WorkloadKey, point: &state::Reco
     }
 }
 
-/// What a restore would write.
+/// Preview what a restore would write.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
     operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
 pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -398,11 +401,11 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct FilesQuery {
-    /// A directory of the backup: `/data/reports`. At the top are the volumes.
+    /// A directory in the backup, such as `/data/reports`. The top level contains the volumes.
     pub path: Option<String>,
 }
 
-/// What is in a directory of a backup.
+/// List a directory in a backup.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backups/{backup}/files", tag = "backups",
     operation_id = "list_backup_files", params(FilesQuery), responses((status = 200, body = BackupFiles)))]
 pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
@@ -417,7 +420,7 @@ pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
     }
 }
 
-/// A file or directory of a backup, as an archive (tar). An answer that breaks off is not whole.
+/// Download a file or directory from a backup as a tar archive. If the response is aborted, the archive is incomplete.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:download-backup", tag = "backups",
     operation_id = "download_backup", request_body = DownloadBackupRequest,
     responses((status = 200, content_type = "application/x-tar", body = Vec<u8>)))]
@@ -432,10 +435,10 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
     let (id, place) = (RunId(ctx.store().env.new_id()), Place { node, to: point.to.as_ref() });
     let errand = Errand::Fetch { snapshot: point.snapshot.clone(), path };
     let order = Keys(ctx.shared.deps.secrets.clone()).order(&state, &key, id, 0, place, errand).map_err(ApiError::conflict)?;
-    // It may take long: so it has no place among the requests under way, but one among the few that do.
+    // A download may take long, so it counts as a stream instead of an in-flight request.
     let waiting = ctx.begin_wait()?;
     let mut lines = ctx.shared.deps.agents.backup(node, order).await?;
-    // An answer has to begin: until then an error can still be told as one.
+    // Wait for the first chunk, because an error can be sent as an error response only before the response starts.
     let patience = tokio::time::sleep(ANSWER_BEGINS);
     tokio::pin!(patience);
     let first = loop {
@@ -476,7 +479,7 @@ async fn next_piece(pieces: Pieces) -> Option<(io::Result<Bytes>, Pieces)> {
     }
 }
 
-/// What the repository takes that has the newest backup of a workload.
+/// Get the storage used by the repository that holds a workload's newest backup.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-usage", tag = "backups",
     operation_id = "get_backup_usage", params(ReadQuery), responses((status = 200, body = BackupUsage)))]
 pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
@@ -493,7 +496,7 @@ pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
     }
 }
 
-/// The repositories that backups went to, with what they take. By project, environment and place.
+/// List backup repositories and their storage use, by project, environment and destination.
 #[utoipa::path(get, path = "/v1/backups/repositories", tag = "backups", operation_id = "list_backup_repositories", params(ScopedQuery),
     responses((status = 200, body = Page<BackupRepository>)))]
 pub(crate) async fn list_backup_repositories(ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,7 +1,7 @@
-//! Several changes in one request, each judged as if it had come alone.
+//! Runs several changes in one request, each authorized as if it had been sent alone.
 //!
-//! Its parts go through the same router with the credential of the whole: what one may not do alone one may not do here. They
-//! do not depend on each other; what must be all or nothing is a deploy of one project file.
+//! The sub-requests go through the same router with the batch's credential, so a batch grants no extra permissions.
+//! They are independent of each other. For all-or-nothing changes, deploy one project file.
 
 use std::sync::Arc;
 
@@ -22,15 +22,15 @@ use crate::api::gate::Trace;
 use crate::api::idempotency::{IDEMPOTENCY_KEY, checked};
 use crate::api::problem::ApiError;
 
-/// Largest answer of one change that is passed on.
+/// Maximum size of a sub-request's response that is included in the result.
 const ANSWER_MAX: usize = 1 << 20;
-/// Characters of an Idempotency-Key that are left for the number of the change.
+/// Maximum length of a batch's Idempotency-Key, leaving space to append the sub-request's number.
 const NUMBERED_KEY_MAX: usize = 250;
 
-/// Make several changes, one after the other, each with its own result.
+/// Apply several changes in order, each with its own result.
 ///
-/// Every change needs its own permission and counts as a request of its own. With an `Idempotency-Key` a retry makes none of them
-/// twice.
+/// Each change requires its own permission and counts as a separate request. With an `Idempotency-Key`, a retry applies
+/// no change twice.
 #[utoipa::path(post, path = "/v1/batch", tag = "workloads", operation_id = "batch", request_body = BatchRequest,
     responses((status = 200, body = BatchAnswer)))]
 pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -38,7 +38,7 @@ pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
     if !(1..=BATCH_MAX).contains(&changes.len()) {
         return Err(ApiError::bad_request(format!("a batch has 1 to {BATCH_MAX} changes, this one {}", changes.len())));
     }
-    // Only requests from outside come with a router.
+    // Only top-level requests carry the router, which rules out nested batches.
     let router = ctx.parts.extensions.get::<Router>().cloned().ok_or_else(|| ApiError::bad_request("a batch holds no other batch"))?;
     let key = ctx.parts.headers.get(IDEMPOTENCY_KEY).map(checked).transpose()?.map(str::to_owned);
     if key.as_ref().is_some_and(|key| key.len() > NUMBERED_KEY_MAX) {
@@ -59,7 +59,7 @@ pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(ctx.store().state().index, &BatchAnswer { results })
 }
 
-/// A change as a request of its own, from the same client.
+/// Builds the sub-request for one change, with the same client and credential.
 fn request(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>) -> Result<Request<Body>, ApiError> {
     let BatchChange { method, path, body, if_match } = change;
     let path = Some(&path).filter(|path| path.starts_with('/')).and_then(|path| path.parse::<PathAndQuery>().ok());
@@ -102,7 +102,7 @@ fn refused(error: ApiError, request_id: &str) -> BatchResult {
 async fn result(response: Response) -> BatchResult {
     let status = response.status().as_u16();
     let collected = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-    // What is no JSON (an export) cannot be told here; its status can.
+    // For a response that is not JSON (an export), only the status is reported.
     let body = collected.ok().and_then(|whole| serde_json::from_slice::<Value>(&whole.to_bytes()).ok());
     BatchResult { status, body }
 }

@@ -1,4 +1,4 @@
-//! Builds of sources, and what they print.
+//! Handlers for source builds and their logs.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,21 +24,21 @@ use crate::api::problem::ApiError;
 use crate::api::watch;
 use crate::auth::{Permission, Scope};
 
-/// The node must begin its answer by then.
+/// Time limit for the node to start its response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct BuildLogQuery {
-    /// Go on with further lines as they come, until the build is over.
+    /// Keep streaming new lines until the build ends.
     #[serde(default)]
     pub follow: bool,
-    /// Only the last so many lines.
+    /// Return only this many lines from the end of the log.
     pub tail: Option<u32>,
 }
 
-/// The builds, newest first. Those that are over are kept for a while.
+/// List builds, newest first. Finished builds are retained for a limited time.
 #[utoipa::path(get, path = "/v1/builds", tag = "builds", operation_id = "list_builds", params(ScopedQuery),
     responses((status = 200, body = Page<Build>)))]
 pub(crate) async fn list_builds(ctx: Ctx) -> Result<Response, ApiError> {
@@ -62,7 +62,7 @@ fn the_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<sta
     row.ok_or_else(|| ApiError::not_found(format!("there is no build {id}; ended ones are kept for a while only")))
 }
 
-/// One build. With `index` or If-None-Match, and `wait`: as soon as it changed.
+/// Get a build. To wait for a change, pass `wait` with `index` or `If-None-Match`.
 #[utoipa::path(get, path = "/v1/builds/{id}", tag = "builds", operation_id = "get_build", params(WatchQuery),
     responses((status = 200, body = Build)))]
 pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
@@ -77,7 +77,7 @@ pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::build(&state, the_build(&ctx, &state, id)?))
 }
 
-/// Call a build off. Deployments that wait for it are cancelled; what runs stays as it is.
+/// Cancel a build. Deployments that wait for it are cancelled too. Running replicas are not affected.
 #[utoipa::path(post, path = "/v1/builds/{id}:cancel", tag = "builds", operation_id = "cancel_build", params(ChangeQuery),
     responses((status = 200, body = Build)))]
 pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -92,9 +92,9 @@ pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.answer(&ctx, &view::build(&committed.state, the_build(&ctx, &committed.state, id)?))
 }
 
-/// What a build prints (NDJSON). Kept on the node that carries it out, for a while.
+/// Stream a build's logs as NDJSON. The node that ran the build retains them for a limited time.
 ///
-/// With `follow` a blank line is sent every 10 s of silence.
+/// With `follow`, a blank line is sent after every 10 s of silence.
 #[utoipa::path(get, path = "/v1/builds/{id}/logs", tag = "builds", operation_id = "build_logs", params(BuildLogQuery),
     responses((status = 200, body = LogRecord, content_type = "application/x-ndjson")))]
 pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {

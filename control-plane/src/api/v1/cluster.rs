@@ -1,4 +1,4 @@
-//! The servers of the control plane.
+//! Handlers for managing the control plane's servers.
 
 use axum::response::Response;
 use optimus_common::api::v1::{ActionAnswer, ClusterView, FieldError, RotateCaRequest, StateDigest, TransferAnswer, TransferRequest};
@@ -21,34 +21,34 @@ impl From<AdminError> for ApiError {
     }
 }
 
-/// The servers, their parts in the cluster, and what a person should know of it. Also answered without a leader.
+/// Get the cluster's servers, their roles and any warnings. Also works without a leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", operation_id = "get_cluster", responses((status = 200, body = ClusterView)))]
 pub(crate) async fn get_cluster(ctx: Ctx) -> Result<Response, ApiError> {
     let report = ctx.shared.deps.cluster.report().await?;
     let state = ctx.store().state();
     let view = cluster_admin::view(&state, &report);
     let view = view.ok_or_else(|| match report.leader {
-        // A server that has just begun to join knows of no cluster; others do.
+        // A server that has only started joining does not know the cluster yet, but other servers do.
         0 => AdminError::NoLeader("this server has not heard of the cluster yet".into()).into(),
         _ => ApiError::not_found("the cluster has not been created yet").retry(RETRY_DEFAULT),
     })?;
     ctx.json(state.index, &view)
 }
 
-/// The digest of this server's own state, for comparing servers. It costs a pass over the whole state.
+/// Get the digest of this server's state, for comparing servers. This scans the whole state.
 #[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_state_digest",
     responses((status = 200, body = StateDigest)))]
 pub(crate) async fn state_digest(ctx: Ctx) -> Result<Response, ApiError> {
     let (server, state) = (ctx.store().status().server, ctx.store().state());
     let index = state.index;
-    // Off the runtime: large states take a while.
+    // Use a blocking thread, because hashing a large state is slow.
     let digest = tokio::task::spawn_blocking(move || state.without_words().digest()).await;
     let digest = digest.map_err(|_| ApiError::internal("the digest was not finished"))?;
     let digest = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     ctx.json(index, &StateDigest { server, index, digest })
 }
 
-/// Hand leadership to another server. Writes pause for some milliseconds.
+/// Transfer leadership to another server. Writes pause for a few milliseconds.
 #[utoipa::path(post, path = "/v1/cluster:transfer-leader", tag = "cluster", operation_id = "transfer_leader",
     request_body = Option<TransferRequest>, responses((status = 200, body = TransferAnswer)))]
 pub(crate) async fn transfer_leader(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -61,7 +61,7 @@ pub(crate) async fn transfer_leader(mut ctx: Ctx) -> Result<Response, ApiError> 
     ctx.json(ctx.store().state().index, &TransferAnswer { leader })
 }
 
-/// Replace the cluster's CA, with an overlap in which both are trusted; `GET /v1/cluster` tells how far it is.
+/// Rotate the cluster's CA, with an overlap during which both CAs are trusted. `GET /v1/cluster` shows the progress.
 #[utoipa::path(post, path = "/v1/cluster:rotate-ca", tag = "cluster", operation_id = "rotate_ca", params(ChangeQuery),
     request_body = Option<RotateCaRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -77,7 +77,7 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
         return Err(ApiError::invalid(code::BAD_REQUEST, format!("an overlap of {overlap} is not possible"), vec![error]));
     }
     let joins = ctx.shared.deps.joins.clone();
-    // Decided on the newest state, and not again for a request that is repeated: a new CA is made only once.
+    // Runs on the latest state and is skipped for a retry, so that a new CA is generated only once.
     let command = move |state: &State| {
         let under_way = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref());
         match (under_way, explain_rotation(state)) {
@@ -91,7 +91,7 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
     actions::act_on(ctx, &bytes, command).await
 }
 
-/// Let a restored cluster go on. `GET /v1/cluster` tells what it will stop.
+/// Resume a restored cluster. `GET /v1/cluster` shows which replicas this will stop.
 #[utoipa::path(post, path = "/v1/cluster:resume", tag = "cluster", operation_id = "resume_cluster", params(ChangeQuery),
     responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn resume_cluster(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -99,12 +99,12 @@ pub(crate) async fn resume_cluster(mut ctx: Ctx) -> Result<Response, ApiError> {
     actions::act(ctx, &bytes, Command::ResumeCluster).await
 }
 
-/// Replace the root key, which seals the key of the CA. Every server must be there to take it.
+/// Rotate the root key, which encrypts the CA's key. Every server must be online to receive it.
 #[utoipa::path(post, path = "/v1/cluster:rotate-root-key", tag = "cluster", operation_id = "rotate_root_key", params(ChangeQuery),
     responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn rotate_root_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::no_body(&mut ctx).await?;
-    // Who asks again gets the answer there was, whatever would come of another key now.
+    // A retry gets the stored result, so do not generate another key for it.
     let state = ctx.read(Freshness::default()).await?;
     let is_known = Identity::of(&ctx, &bytes)?.is_known(&state);
     let rewrap = if is_known { None } else { Some(ctx.shared.deps.cluster.next_root_key().await?) };
@@ -112,7 +112,8 @@ pub(crate) async fn rotate_root_key(mut ctx: Ctx) -> Result<Response, ApiError> 
     actions::act_on(ctx, &bytes, move |_| rewrap.map(Command::Rewrap).ok_or_else(forgotten)).await
 }
 
-/// Let a server leave: it loses its vote, then its place. A dead one is removed the same way.
+/// Remove a server from the cluster. It first loses its vote, then its membership. A dead server is removed the same
+/// way.
 #[utoipa::path(delete, path = "/v1/cluster/servers/{server}", tag = "cluster", operation_id = "remove_server",
     params(("server" = u64, Path, description = "Raft id."), ChangeQuery), responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn remove_server(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,4 +1,4 @@
-//! Deploying a project file.
+//! Handlers for deploying a project file and patching a workload's spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,14 +24,15 @@ use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
-/// Longest text of the project file kept with a release.
+/// Maximum size of the project file text stored with a release.
 pub const SOURCE_MAX: usize = 256 * 1024;
-/// Most workloads of one deploy.
+/// Maximum number of workloads in one deploy.
 pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
 
-/// Set the workloads of a project file; a deployment starts for each that changed.
+/// Deploy the workloads of a project file. A deployment starts for each workload that changed.
 ///
-/// All or none. With the same Idempotency-Key and body a retry has one effect and gets the same deployments.
+/// The change is atomic. A retry with the same Idempotency-Key and body takes effect once and returns the same
+/// deployments.
 #[utoipa::path(post, path = "/v1/deploy", tag = "workloads", operation_id = "deploy", params(ChangeQuery),
     request_body = DeployRequest, responses((status = 200, body = DeployAnswer)))]
 pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -49,7 +50,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
         let spec = fill(state, spec, &unsaid)?;
         check_needs(state, &spec)?;
-        // Bound to a plan: it must come to the same now, and nothing may come between this look and the log.
+        // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
         let mut revision = if_revision;
         if let Some(digest) = &if_plan {
             check_planned(&planned(state, &spec, source.as_deref(), now)?, digest)?;
@@ -72,7 +73,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let Applied::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
         return Err(ApiError::internal("a deploy was answered with something else"));
     };
-    // Deployments may have moved on, or gone, since an earlier request was answered: each is shown as it is now.
+    // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let state = &committed.state;
     let rows: Vec<&Arc<Deployment>> = deployments.iter().filter_map(|id| state.deployments.get(id)).collect();
     let changes = rows.iter().filter_map(|row| {
@@ -81,7 +82,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     });
     let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
     let answer = committed.answer(&ctx, &DeployAnswer { deployments, unchanged, changes: changes.collect(), index })?;
-    // Of several, each is an operation of its own.
+    // With several deployments there is no single operation to link to.
     let only = match rows.as_slice() {
         [row] => Some(Work::Deployment(row)),
         _ => None,
@@ -89,15 +90,15 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(committed.began(&ctx, answer, only))
 }
 
-/// What can be set of a workload.
+/// The settable fields of a workload.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WorkloadSettings {
     pub spec: WorkloadSpec,
 }
 
-/// Change some of a workload's `spec`: a deployment starts, as with a project file that says so.
+/// Update part of a workload's `spec`. This starts a deployment, as the same change in a project file would.
 ///
-/// The release has no project file of its own: the next deploy of one replaces all of it.
+/// The resulting release has no project file. The next deploy of a project file replaces the whole spec.
 #[utoipa::path(patch, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads", operation_id = "patch_workload",
     params(ChangeQuery), responses((status = 200, body = Workload)))]
 pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -122,7 +123,7 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.shown(&ctx, &view::workload(state, row(state, &key)?, ctx.store().env.clock.now()))
 }
 
-/// Everything wrong with a request, found before anything is proposed.
+/// Validates a deploy request before anything is proposed.
 pub(crate) fn check(request: &DeployRequest) -> Result<(), ApiError> {
     if request.source.as_ref().is_some_and(|source| source.len() > SOURCE_MAX) {
         let error = FieldError { pointer: "/source".into(), message: format!("longer than {SOURCE_MAX} bytes") };
@@ -137,14 +138,14 @@ pub(crate) fn check(request: &DeployRequest) -> Result<(), ApiError> {
     check_spec(&request.spec)
 }
 
-/// What is wrong with a spec, whoever made it.
+/// Validates a spec, regardless of where it came from.
 pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
     refuse(code::INVALID_SPEC, "breaks a rule", spec::check(spec))?;
     refuse(code::NOT_AVAILABLE_YET, "not available yet", spec::not_available(spec))
 }
 
-/// Refuses a deploy that could only wait for a secret or a volume. Found out later, it would cost a build and a deadline first. A plan
-/// tells it beside what else would happen.
+/// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
+/// a missed deadline. A plan reports this next to its other results instead.
 pub(crate) fn check_needs(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
     let ProjectSpec { project, environment, workloads } = spec;
     let vault = VaultKey { project: project.clone(), environment: environment.clone() };
@@ -171,13 +172,13 @@ fn refuse_without(what: &str, missing: &BTreeSet<&str>, at: &VaultKey, hint: imp
     Err(ApiError::new(StatusCode::CONFLICT, code::MISSING, detail).hint(hint(first)))
 }
 
-/// Gives each workload what its file leaves to the environment.
+/// Fills in the fields that each workload inherits from its environment.
 pub(crate) fn fill(state: &State, mut spec: ProjectSpec, unsaid: &BTreeMap<Name, Unsaid>) -> Result<ProjectSpec, ApiError> {
     let key = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
     for (name, workload) in &mut spec.workloads {
         fill_one(state, &key, workload, unsaid.get(name).copied().unwrap_or_default());
     }
-    // There may be more secrets than one workload can have.
+    // Inherited secrets may exceed the limit per workload.
     if unsaid.values().any(|left| left.secrets) {
         check_spec(&spec)?;
     }

@@ -1,4 +1,4 @@
-//! Looking at deployments.
+//! Handlers for listing and inspecting deployments.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use crate::api::watch;
 
 reads! {
     DeploymentsQuery pages {
-        /// Only this project.
+        /// Filter by project.
         pub project: Option<Name>,
-        /// Only environments of this name.
+        /// Filter by environment name.
         pub environment: Option<Name>,
-        /// Only workloads of this name.
+        /// Filter by workload name.
         pub workload: Option<Name>,
     }
 }
 
-/// The deployments, newest first.
+/// List deployments, newest first.
 #[utoipa::path(get, path = "/v1/deployments", tag = "deployments", operation_id = "list_deployments", params(DeploymentsQuery),
     responses((status = 200, body = Page<Deployment>)))]
 pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
@@ -51,7 +51,7 @@ pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page?)
 }
 
-/// What most lists are chosen and ordered by: fields of a [`Deployment`] that cost little.
+/// The fields of a [`Deployment`] that are cheap to compute. Most lists filter and sort only by these.
 #[derive(Serialize)]
 pub(super) struct Outline<'a> {
     project: &'a Name,
@@ -61,7 +61,7 @@ pub(super) struct Outline<'a> {
     phase: DeploymentPhase,
     created_at: Timestamp,
     ended_at: Option<Timestamp>,
-    /// As in the whole one, it is there only where it is so.
+    /// Serialized only when true, as in the full view.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
     promoted: bool,
@@ -91,7 +91,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// One deployment. With `index` or If-None-Match, and `wait`: as soon as it or its copies changed.
+/// Get a deployment. To wait for a change in it or its replicas, pass `wait` with `index` or `If-None-Match`.
 #[utoipa::path(get, path = "/v1/deployments/{id}", tag = "deployments", operation_id = "get_deployment", params(WatchQuery),
     responses((status = 200, body = Deployment)))]
 pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
@@ -106,13 +106,13 @@ pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
         let key = row(&state)?.key.clone();
-        // What the copies are doing is not in the deployment, but is what people watch one for.
+        // Replica status is not part of the deployment, but it is the reason users watch one.
         let render = |state: &State| {
             let copies: Vec<_> = super::allocations::of_workload(state, &key).iter().map(|alloc| view::allocation(state, alloc)).collect();
             to_json(&(view::deployment(state, &*row(state)?), copies))
         };
         state = match ctx.if_none_match() {
-            // The client's tag is of the deployment alone.
+            // The client's ETag covers only the deployment.
             Some(_) => {
                 let render = |state: &State| to_json(&view::deployment(state, &*row(state)?));
                 watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?

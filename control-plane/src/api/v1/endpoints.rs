@@ -1,4 +1,5 @@
-//! Where copies are reached, for routers, and what routers have taken on. The protocol is in `docs/endpoints.md`.
+//! Replica endpoints for routers, and routers' acknowledgements of them. The protocol is described in
+//! `docs/endpoints.md`.
 
 use std::sync::Arc;
 
@@ -17,12 +18,12 @@ use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::api::watch;
 
-/// Longest name of a router.
+/// Maximum length of a router name.
 const ROUTER_NAME_MAX: usize = 100;
-/// Most copies whose requests are counted in one acknowledgement.
+/// Maximum number of replicas with traffic counts in one acknowledgement.
 const COPIES_COUNTED_MAX: usize = 1000;
 
-/// The endpoints of the workloads, by their name. With `index` and `wait`: as soon as they changed.
+/// List the endpoints of all workloads, by name. To wait for a change, pass `index` and `wait`.
 #[utoipa::path(get, path = "/v1/endpoints", tag = "endpoints", operation_id = "list_endpoints", params(WorkloadsQuery),
     responses((status = 200, body = Page<EndpointSet>)))]
 pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
@@ -43,7 +44,8 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
         let newer = |state: &State| {
             query.index.is_some_and(|index| state.routes.iter().any(|(key, generation)| query.matches(key) && *generation > index))
         };
-        // A set says itself when it changed; events know nothing of shares of the traffic.
+        // Endpoint sets record their own generation. Events cannot be used, because traffic weight changes produce
+        // none.
         if !newer(&state) {
             wait.index = wait.index.map(|_| state.index);
             let render = |state: &State| page(state)?.shown();
@@ -53,7 +55,8 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page(&state)?)
 }
 
-/// Say that a router has taken on all endpoints up to a generation. At least once a minute, so that it is waited for.
+/// Acknowledge that a router has applied all endpoints up to a generation. A router must do this at least once a minute
+/// for rollouts to wait for it.
 #[utoipa::path(post, path = "/v1/endpoints/acks", tag = "endpoints", operation_id = "ack_endpoints", params(ChangeQuery),
     request_body = EndpointAck, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {

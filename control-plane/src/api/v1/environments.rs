@@ -1,4 +1,4 @@
-//! Environments: their rules, how two of them differ, and moving releases from one to another.
+//! Handlers for environments: their rules, diffs between two of them, and promotion of releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -40,7 +40,7 @@ fn shown(ctx: &Ctx, state: &State, key: &EnvironmentKey) -> Result<Environment, 
     Ok(view::environment(state, key, row, ctx.store().env.clock.now()))
 }
 
-/// The environments by project and name, with what runs there.
+/// List environments and their workloads, by project and name.
 #[utoipa::path(get, path = "/v1/envs", tag = "environments", operation_id = "list_environments", params(ScopedQuery),
     responses((status = 200, body = Page<Environment>)))]
 pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
@@ -61,7 +61,7 @@ pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// One environment: its rules, and what runs there.
+/// Get an environment's rules and workloads.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "get_environment", params(ReadQuery),
     responses((status = 200, body = Environment)))]
 pub(crate) async fn get_environment(ctx: Ctx) -> Result<Response, ApiError> {
@@ -71,7 +71,7 @@ pub(crate) async fn get_environment(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &shown(&ctx, &state, &key)?)
 }
 
-/// Set the rules of an environment, all of them; one that is not there is made. What is under way goes on by the old ones.
+/// Replace all rules of an environment, creating the environment if needed. Deployments in progress keep the old rules.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "set_environment",
     params(ChangeQuery), request_body = EnvironmentRequest, responses((status = 200, body = Environment)))]
 pub(crate) async fn set_environment(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -92,7 +92,7 @@ pub(crate) async fn set_environment(mut ctx: Ctx) -> Result<Response, ApiError> 
     committed.shown(&ctx, &shown(&ctx, &committed.state, &key)?)
 }
 
-/// Forget an environment without workloads and secrets, and its rules.
+/// Remove an environment and its rules. It must have no workloads or secrets.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "remove_environment",
     params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_environment(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -103,23 +103,23 @@ pub(crate) async fn remove_environment(mut ctx: Ctx) -> Result<Response, ApiErro
     idempotency::commit(&ctx, identity, &query, |_| Ok(Command::RemoveEnvironment { key })).await?.removed(&ctx)
 }
 
-// ---- how two of them differ ----
+// ---- diff ----
 
 reads! {
     DiffQuery {
-        /// The other environment of the project.
+        /// The environment of the same project to compare with.
         pub to: Name,
     }
 }
 
-/// How another environment of the project differs from this one: releases, specs, versions of secrets, rules.
+/// Compare two environments of a project: releases, specs, secret versions and rules.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/diff", tag = "environments", operation_id = "diff_environments",
     params(DiffQuery), responses((status = 200, body = EnvironmentDiff)))]
 pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let query: DiffQuery = ctx.query()?;
     let from = key(&ctx)?;
     let to = EnvironmentKey { project: from.project.clone(), environment: query.to.clone() };
-    // The path names only one of the two.
+    // The route's permission check covers only the environment in the path.
     ctx.allow(Permission::View, &place(&to))?;
     let state = ctx.read(query.fresh()).await?;
     for key in [&from, &to] {
@@ -158,7 +158,7 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
         promoted_from: release.origin.as_ref().map(view::origin),
         secrets: release.secrets.clone(),
     };
-    // The number may have been scaled since.
+    // The replica count may have been scaled since the release.
     let spec = |(row, release): (&Arc<Workload>, &Arc<Release>)| WorkloadSpec { copies: Some(row.copies), ..(*release.spec).clone() };
     let (from, to) = (of(state, from, name), of(state, to, name));
     let (changes, same_source) = match (from, to) {
@@ -179,9 +179,9 @@ fn rules_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey) -> Vec<
     differences(&rules(from), &rules(to)).into_iter().chain(quotas).collect()
 }
 
-// ---- moving releases ----
+// ---- promotion ----
 
-/// What is to be deployed, and where each release came from.
+/// The specs to deploy in a promotion, and the origin of each release.
 struct Taken {
     spec: ProjectSpec,
     sources: BTreeMap<Name, Option<Arc<str>>>,
@@ -189,8 +189,8 @@ struct Taken {
     warnings: Vec<String>,
 }
 
-/// Bring releases that run in another environment of the project here: the very same, with the overlay and the secrets of this
-/// environment. All or none.
+/// Promote releases from another environment of the project to this one. The same releases are deployed, with this
+/// environment's overlay and secrets. The change is atomic.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}:promote", tag = "environments", operation_id = "promote_releases",
     params(ChangeQuery), request_body = PromoteRequest, responses((status = 200, body = PromoteAnswer)))]
 pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -198,7 +198,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let request: PromoteRequest = json::parse(&bytes)?;
-    // What runs there is shown by bringing it here.
+    // Promotion reveals what runs in the source environment.
     ctx.allow(Permission::View, &place(&EnvironmentKey { environment: request.from.clone(), ..to.clone() }))?;
     let query: ChangeQuery = ctx.query()?;
     let env = ctx.store().env.clone();
@@ -233,7 +233,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
             spec: Arc::new(spec),
             deployment: DeploymentId(env.new_id()),
         });
-        // What was read here must still be so when it is applied.
+        // The state read here must be unchanged when the command is applied.
         Ok(Command::Promote { items: items.collect(), origins, revision: state.index })
     })
     .await?;
@@ -249,7 +249,7 @@ fn releases(origins: &BTreeMap<Name, Origin>) -> BTreeMap<Name, ReleaseOrigin> {
     origins.iter().map(|(name, row)| (name.clone(), view::origin(row))).collect()
 }
 
-/// The releases that are asked for, as they are in the other environment.
+/// Collects the requested releases from the source environment and adapts them to the target.
 fn take(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Taken, ApiError> {
     let PromoteRequest { from, workloads, release: wanted, if_plan: _ } = request;
     if *from == to.environment {
@@ -276,7 +276,7 @@ fn take(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<
     for name in names {
         let key = WorkloadKey { project: to.project.clone(), environment: from.clone(), workload: name.clone() };
         let row = state.workload(&key).ok_or_else(|| ApiError::from(Refusal::NoSuchWorkload(key.clone())))?;
-        // What did not prove itself there is not taken any further by accident.
+        // Default to the stable release, so that an unproven one is never promoted by accident.
         let Some(number) = wanted.or(row.stable) else {
             let detail = format!("no release of {key} was deployed with success yet");
             return Err(ApiError::conflict(detail).hint("wait for its deployment, or name the release: `--release N`"));

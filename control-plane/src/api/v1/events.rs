@@ -1,4 +1,4 @@
-//! What happened: pages of the window, and a stream.
+//! Cluster events, as pages of the retained window or as a stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,15 @@ use crate::api::watch::is_before_window;
 use crate::auth::{Permission, Principal, Scope};
 use crate::store::Store;
 
-/// Events sent in one piece of a stream.
+/// Maximum number of events per stream chunk.
 const BATCH: usize = 500;
 /// Changes closer together than this are sent together.
 const COALESCE: Duration = Duration::from_millis(20);
 
 reads! {
     EventsQuery pages {
-        /// Only events after this state index. Unset: the newest page; with `filter` or `order_by`, all that are kept.
+        /// Return only events after this state index. By default, returns the newest page, or searches all retained
+        /// events if `filter` or `order_by` is given.
         pub since: Option<u64>,
         /// Stream further events as they happen (NDJSON).
         #[serde(default)]
@@ -34,12 +35,13 @@ reads! {
     }
 }
 
+/// Position of an event: its state index and its number within that log entry.
 type Place = (u64, u32);
 
-/// Events in order, oldest first: as pages, or with `follow` or `Accept: application/x-ndjson` as a stream.
+/// List events, oldest first. Returns pages, or a stream with `follow` or `Accept: application/x-ndjson`.
 ///
-/// A stream sends a blank line every 10 s of silence, and takes a `filter`, too. It resumes with `since` the index of the last
-/// event seen in full. 410 if events after `since` are no longer kept.
+/// A stream sends a blank line after every 10 s of silence and also accepts `filter`. To resume, set `since` to the
+/// last index whose events were all received. Returns 410 if the events after `since` are no longer retained.
 #[utoipa::path(get, path = "/v1/events", tag = "events", operation_id = "list_events", params(EventsQuery),
     responses((status = 200, content((Page<Event> = "application/json"), (Event = "application/x-ndjson")))))]
 pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
@@ -78,7 +80,7 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(ndjson::respond(&ctx, index, place, move |lines| stream(lines, store, state, (reader, filter), start, follow, request_id)))
 }
 
-/// Whether events after a place may have left the window.
+/// Returns whether events after this position may have been evicted.
 fn is_evicted_after(state: &State, place: Place) -> bool {
     state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > place)
 }
@@ -97,7 +99,7 @@ fn is_shown(event: &state::Event, reader: &Principal) -> bool {
     reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &access::place_of(event))
 }
 
-/// The place after which the newest `count` events that `reader` may see lie.
+/// Returns the position just before the newest `count` events that `reader` may see.
 fn before_newest(state: &State, reader: &Principal, count: usize) -> Place {
     let shown = state.events.iter().rev().filter(|(_, event)| is_shown(event, reader));
     shown.map(|(place, _)| *place).nth(count).unwrap_or((0, 0))
@@ -122,13 +124,13 @@ async fn stream(
         filter.as_ref().is_none_or(fits)
     };
     let mut applied = store.applied();
-    applied.mark_changed(); // our state is of before
+    applied.mark_changed(); // the initial snapshot may already be outdated
     let mut last_sent = tokio::time::Instant::now();
     loop {
         loop {
             let mut batch: Vec<Event> = after_place(&state, &reader, at).take(BATCH).map(view::event).collect();
             let Some(last) = batch.last() else {
-                // What is left is not for this reader.
+                // The remaining events are not visible to this reader.
                 at = state.events.get_max().map_or(at, |(newest, _)| at.max(*newest));
                 break;
             };
@@ -161,7 +163,7 @@ async fn stream(
             }
         }
         state = store.state();
-        // A reader slower than the window: say so, never skip in silence.
+        // The reader fell behind the retained window. Report the gap instead of skipping events silently.
         if is_evicted_after(&state, at) {
             let problem = lost(&state, at.0).problem(&request_id);
             lines.send([&problem]).await;

@@ -1,4 +1,4 @@
-//! The whole state as a file.
+//! Exports the whole cluster state as an encrypted file.
 
 use std::io::{self, Write};
 
@@ -17,12 +17,13 @@ use crate::api::problem::ApiError;
 use crate::api::{access, json};
 use crate::rescue::{ExportHead, Lock, export};
 
-/// Pieces of an export (64 KiB each) that may wait for a slow reader; then the writer waits.
+/// Number of export chunks (64 KiB each) buffered for a slow reader before the writer blocks.
 const QUEUE: usize = 16;
 
-/// Export the whole state as one encrypted file (age), to recipients or a passphrase.
+/// Export the whole state as one file, encrypted with age to recipients or a passphrase.
 ///
-/// The server encrypts: the state never leaves it in the clear. An answer that breaks off is no export.
+/// The server does the encryption, so the state never leaves it in plaintext. If the response is aborted, the file is
+/// not a valid export.
 #[utoipa::path(post, path = "/v1/cluster/snapshot", tag = "cluster", operation_id = "snapshot", request_body = SnapshotRequest,
     responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>)))]
 pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -50,7 +51,7 @@ pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// An export on its way. Dropping it closes the queue, which ends the work at its next piece.
+/// A running export. Dropping it closes the queue, which stops the worker at its next chunk.
 struct Running {
     pieces: mpsc::Receiver<Bytes>,
     work: JoinHandle<io::Result<()>>,
@@ -62,7 +63,7 @@ async fn next(running: Option<Running>) -> Option<(io::Result<Bytes>, Option<Run
     if let Some(piece) = running.pieces.recv().await {
         return Some((Ok(piece), Some(running)));
     }
-    // The end of the pieces is the end of the file only if the work says so; else the answer breaks off.
+    // A closed queue means a complete file only if the worker succeeded. Otherwise abort the response.
     match running.work.await {
         Ok(Ok(())) => None,
         Ok(Err(error)) => {

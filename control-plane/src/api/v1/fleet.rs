@@ -1,4 +1,4 @@
-//! Summaries.
+//! Handlers for fleet-wide summaries and metrics.
 
 use axum::response::Response;
 use optimus_common::api::usage::MetricHistory;
@@ -10,7 +10,7 @@ use crate::api::context::Ctx;
 use crate::api::paging::at_length;
 use crate::api::problem::ApiError;
 
-/// The fleet in numbers, and the workloads that are in trouble: those you may see.
+/// Get fleet totals and the unhealthy workloads, limited to the workloads you may see.
 #[utoipa::path(get, path = "/v1/fleet/summary", tag = "server", operation_id = "get_fleet_summary", params(ReadQuery),
     responses((status = 200, body = FleetSummary)))]
 pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
@@ -20,7 +20,8 @@ pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &at_length(|| view::fleet(&state, now, &glances, |key| ctx.sees(key))))
 }
 
-/// What all nodes together used in the last hour: `cpu` and `memory_working`, every 10 s, since this server began.
+/// Get the combined `cpu` and `memory_working` usage of all nodes for the last hour, sampled every 10 s since this
+/// server started.
 #[utoipa::path(get, path = "/v1/fleet/metrics", tag = "server", operation_id = "fleet_metrics",
     responses((status = 200, body = MetricHistory)))]
 pub(crate) async fn fleet_metrics(ctx: Ctx) -> Result<Response, ApiError> {
@@ -36,7 +37,7 @@ reads! {
     }
 }
 
-/// How many workloads there are of each phase, project, environment or kind, with their copies: of those you may see.
+/// Count the workloads you may see, and their replicas, by phase, project, environment or kind.
 #[utoipa::path(get, path = "/v1/workloads:summarize", tag = "workloads", operation_id = "summarize_workloads", params(SummaryQuery),
     responses((status = 200, body = WorkloadSummary)))]
 pub(crate) async fn summarize_workloads(ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,7 +1,7 @@
-//! Going into a running copy: a command, a port, files, a signal. See [`optimus_common::attach`].
+//! Attaches to a running replica: exec, port forwarding, file transfer and signals. See [`optimus_common::attach`].
 //!
-//! Each is a request of its own with a permission of its own. Whoever is let in is named in an event before anything is
-//! done. The server only hands on: pieces of the WebSocket are pieces of the stream to the agent.
+//! Each operation is a separate request with its own permission. An event that names the user is recorded before the
+//! operation starts. The server only relays chunks between the WebSocket and the stream to the agent.
 
 use std::time::Duration;
 
@@ -31,31 +31,31 @@ use crate::api::idempotency::{self, ChangeQuery, Identity};
 use crate::api::json;
 use crate::api::problem::ApiError;
 
-/// Each side must be heard this often.
+/// Ping interval, and the silence after which a client is disconnected.
 const PING_EVERY: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// Longest message taken from a client.
+/// Maximum size of a client message.
 const MESSAGE_MAX: usize = 1 << 20;
-/// Pieces on their way to a client; then the agent waits.
+/// Number of chunks buffered for a client before the agent is blocked.
 const PIECES_WAITING: usize = 4;
-/// An agent has answered a plain question by then, in at most so many bytes.
+/// Time and size limits for an agent's response to a one-shot request.
 const ASK_MAX: Duration = Duration::from_secs(10);
 const ANSWER_MAX: usize = 1 << 20;
-/// Most characters of a command in an event.
+/// Maximum number of characters of a command recorded in an event.
 const TOLD_MAX: usize = 200;
-/// Connections of one client to one port are told once in so long.
+/// Minimum interval in milliseconds between events for one client's connections to one port.
 const FORWARD_TOLD_EVERY: u64 = 600_000;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ExecQuery {
-    /// The command and its arguments, as a JSON list of strings.
+    /// The command and its arguments, as a JSON array of strings.
     pub command: String,
-    /// Columns of the terminal it gets; without them it gets none.
+    /// Terminal width. A terminal is allocated only if `columns` and `rows` are given.
     pub columns: Option<u16>,
     pub rows: Option<u16>,
-    /// `TERM` of the command.
+    /// Value of `TERM` for the command.
     pub term: Option<String>,
 }
 
@@ -65,10 +65,10 @@ pub(crate) struct ExecQuery {
 pub(crate) struct ActionQuery {
     /// Name of the action.
     pub name: Name,
-    /// Columns of the terminal it gets; without them it gets none.
+    /// Terminal width. A terminal is allocated only if `columns` and `rows` are given.
     pub columns: Option<u16>,
     pub rows: Option<u16>,
-    /// `TERM` of the command.
+    /// Value of `TERM` for the command.
     pub term: Option<String>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct ActionQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ForwardQuery {
-    /// Number of the port inside, or name of one of the workload's; unset: its first.
+    /// A port number inside the replica, or the name of one of the workload's ports. Defaults to its first port.
     pub port: Option<String>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct ForwardQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct FilesQuery {
-    /// Path inside the copy; a relative one begins at its working directory.
+    /// Path inside the replica. A relative path starts at its working directory.
     pub path: String,
 }
 
@@ -97,7 +97,7 @@ fn terminal(columns: Option<u16>, rows: Option<u16>, name: Option<String>) -> Re
     Ok(columns.zip(rows).map(|(columns, rows)| Terminal { size: Size { columns, rows }, name }))
 }
 
-/// A command line as people would type it, and not too long.
+/// Formats a command line as a user would type it, truncated for use in an event.
 fn told(argv: &[String]) -> String {
     let words: Vec<String> = argv
         .iter()
@@ -113,8 +113,8 @@ fn told(argv: &[String]) -> String {
     }
 }
 
-/// Run a command in a copy: as its user, with its limits, environment, files and directory. A WebSocket of binary messages,
-/// the first byte of each a channel: `docs/reference/inside.md`.
+/// Run a command in a replica, with the replica's user, limits, environment, files and working directory. Opens a
+/// WebSocket of binary messages whose first byte is the channel; see `docs/reference/inside.md`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:exec", tag = "inside",
     operation_id = "exec", params(ExecQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
@@ -129,7 +129,7 @@ pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
     enter(ctx, |_, _| Ok((format!("ran `{}`", told(&argv)), Ask::Exec { argv, terminal }))).await
 }
 
-/// Run an action of the workload's spec in a copy. As `:exec`, with the command that the spec has under that name.
+/// Run a named action from the workload's spec in a replica. Works like `:exec`, with the command taken from the spec.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:action", tag = "inside",
     operation_id = "run_action", params(ActionQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
@@ -150,7 +150,7 @@ pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-/// Connect to a port that a copy listens on. A WebSocket as of `:exec`; each is one connection.
+/// Connect to a port that a replica listens on. Opens a WebSocket like `:exec`; each one carries one connection.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:forward", tag = "inside",
     operation_id = "forward", params(ForwardQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn forward(ctx: Ctx) -> Result<Response, ApiError> {
@@ -162,7 +162,7 @@ pub(crate) async fn forward(ctx: Ctx) -> Result<Response, ApiError> {
     .await
 }
 
-/// The port inside that is meant.
+/// Resolves the `port` parameter to a port inside the replica.
 fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<u16, ApiError> {
     if let Some(number) = port.and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0) {
         return Ok(number);
@@ -178,7 +178,7 @@ fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<
     })
 }
 
-/// Read a file or directory of a copy, as a tar archive. A WebSocket as of `:exec`.
+/// Download a file or directory from a replica as a tar archive. Opens a WebSocket like `:exec`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:download", tag = "inside",
     operation_id = "download", params(FilesQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
@@ -186,7 +186,7 @@ pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
     enter(ctx, |_, _| Ok((format!("read {path}"), Ask::Download { path }))).await
 }
 
-/// Unpack a tar archive in a copy. A WebSocket as of `:exec`.
+/// Upload a tar archive and unpack it in a replica. Opens a WebSocket like `:exec`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:upload", tag = "inside",
     operation_id = "upload", params(FilesQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn upload(ctx: Ctx) -> Result<Response, ApiError> {
@@ -199,7 +199,7 @@ fn checked(query: FilesQuery) -> Result<FilesQuery, ApiError> {
     if good { Ok(query) } else { Err(ApiError::bad_request("query: path must have 1 to 4096 bytes and no control characters")) }
 }
 
-/// Send a copy's main process a signal.
+/// Send a signal to a replica's main process.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:signal", tag = "inside",
     operation_id = "signal", params(ChangeQuery), request_body = SignalRequest, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -212,7 +212,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (by, what) = (ctx.principal().name().to_string(), format!("sent SIG{}", signal.name()));
     let command = Command::EnterCopy { alloc: alloc.id, by, what };
     let committed = idempotency::commit(&ctx, Identity::of(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
-    // A retry with the same key is not a second signal.
+    // A retry with the same key must not send the signal again.
     if !committed.replayed && !query.dry_run {
         let (end, _) = ask(&ctx, &alloc, &Ask::Signal { signal }).await?;
         if let End::Error(why) = end {
@@ -222,7 +222,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.answer(&ctx, &ActionAnswer { index: committed.index(), deployment: None, changed: true })
 }
 
-/// The last answers of a copy's health checks.
+/// Get the latest results of a replica's health checks.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:checks", tag = "allocations",
     operation_id = "list_checks", responses((status = 200, body = CheckResults)))]
 pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
@@ -236,7 +236,7 @@ pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
     }
 }
 
-/// Asks an agent something that takes no input, and waits for the whole answer.
+/// Sends an agent a request that takes no input, and waits for the complete response.
 async fn ask(ctx: &Ctx, alloc: &Alloc, ask: &Ask) -> Result<(End, Vec<u8>), ApiError> {
     let mut inside = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, ask: Blob::of(ask) }).await?;
     let mut output = Vec::new();
@@ -257,7 +257,7 @@ async fn ask(ctx: &Ctx, alloc: &Alloc, ask: &Ask) -> Result<(End, Vec<u8>), ApiE
     }
 }
 
-/// The copy that is meant, if it runs, and what it runs by.
+/// Returns the allocation named in the path and its spec. Fails if it is not running.
 fn running(ctx: &Ctx, state: &State) -> Result<(std::sync::Arc<Alloc>, std::sync::Arc<WorkloadSpec>), ApiError> {
     let key = ctx.workload_key()?;
     let alloc = allocations::find(state, &key, ctx.param("allocation")?)?;
@@ -269,7 +269,8 @@ fn running(ctx: &Ctx, state: &State) -> Result<(std::sync::Arc<Alloc>, std::sync
     Ok((alloc, release.spec.clone()))
 }
 
-/// Lets a client into a copy, for what `choose` makes of it: a few words for the event, and what is asked of the agent.
+/// Opens an attach session to a replica. `choose` returns a short description for the event, and the request for the
+/// agent.
 async fn enter(mut ctx: Ctx, choose: impl FnOnce(&Alloc, &WorkloadSpec) -> Result<(String, Ask), ApiError>) -> Result<Response, ApiError> {
     no_body(&mut ctx).await?;
     let state = ctx.store().read().await?;
@@ -299,7 +300,8 @@ async fn enter(mut ctx: Ctx, choose: impl FnOnce(&Alloc, &WorkloadSpec) -> Resul
     }))
 }
 
-/// A browser opens many connections at once; one event says as much. Looks at the newest events only.
+/// Returns whether an identical event was recorded recently. A browser opens many connections at once, and one event is
+/// enough. Checks only the newest events.
 fn told_lately(state: &State, alloc: &Alloc, by: &str, what: &str, now: Timestamp) -> bool {
     const LOOK_MAX: usize = 200;
     let message = optimus_core::state::entered(by, what);
@@ -308,7 +310,7 @@ fn told_lately(state: &State, alloc: &Alloc, by: &str, what: &str, now: Timestam
     newest.into_iter().any(|event| event.subject == subject && event.words() == message)
 }
 
-/// Both ways, until the agent has said how it ended or the client has left.
+/// Relays data in both directions until the agent reports the end or the client disconnects.
 async fn pass_on(socket: WebSocket, inside: Inside, shutdown: CancellationToken) {
     let (mut to_client, mut from_client) = socket.split();
     let Inside { mut to_agent, mut from_agent } = inside;
@@ -359,7 +361,7 @@ async fn pass_on(socket: WebSocket, inside: Inside, shutdown: CancellationToken)
             let pieces = if bytes.is_empty() { vec![bytes] } else { bytes.chunks(PIECE_MAX).collect() };
             for piece in pieces {
                 if to_agent.send(Piece { channel, bytes: piece.to_vec() }).await.is_err() {
-                    // It wants no more, and is about to say why.
+                    // The agent accepts no more input and is about to send the reason.
                     std::future::pending::<()>().await;
                 }
             }

@@ -1,4 +1,4 @@
-//! Jobs and their runs.
+//! Handlers for jobs and their runs.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::api::idempotency::{self, ChangeQuery, Identity};
 use crate::api::problem::ApiError;
 use crate::api::{json, watch};
 
-/// The jobs with their schedule and newest run, by project, environment and name.
+/// List jobs with their schedule and latest run, by project, environment and name.
 #[utoipa::path(get, path = "/v1/jobs", tag = "jobs", operation_id = "list_jobs", params(ScopedQuery),
     responses((status = 200, body = Page<Job>)))]
 pub(crate) async fn list_jobs(ctx: Ctx) -> Result<Response, ApiError> {
@@ -27,7 +27,7 @@ pub(crate) async fn list_jobs(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    // Every job has its row from its first look on; those of no interest cost a comparison.
+    // Every job has a row from its first reconcile pass on. Each job that is filtered out costs one comparison.
     let rows = state.jobs.range((from, Bound::Unbounded)).filter_map(|(key, _)| state.workload(key));
     let rows = rows.filter(|row| query.takes(&row.key.project, &row.key.environment) && ctx.sees(&row.key));
     let page = request.list(state.index, rows, |row: &&Arc<state::Workload>| row.key.to_string(), |row| view::job(&state, row, now))?;
@@ -40,7 +40,7 @@ fn the_job<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Wor
     if is_job { Ok(row) } else { Err(ApiError::conflict(format!("{key} is no job")).hint("`optimus jobs` lists the jobs")) }
 }
 
-/// The runs kept of a job, newest first.
+/// List a job's retained runs, newest first.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/runs", tag = "jobs", operation_id = "list_runs",
     params(ListQuery), responses((status = 200, body = Page<JobRun>)))]
 pub(crate) async fn list_runs(ctx: Ctx) -> Result<Response, ApiError> {
@@ -69,7 +69,7 @@ fn the_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a A
     })
 }
 
-/// One run. With `index` or If-None-Match, and `wait`: as soon as it changed.
+/// Get a run. To wait for a change, pass `wait` with `index` or `If-None-Match`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/runs/{number}", tag = "jobs",
     operation_id = "get_run", params(WatchQuery), responses((status = 200, body = JobRun)))]
 pub(crate) async fn get_run(ctx: Ctx) -> Result<Response, ApiError> {
@@ -84,7 +84,8 @@ pub(crate) async fn get_run(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::job_run(&state, the_run(&state, &key, number)?, now))
 }
 
-/// Start a run of a job. It waits when as many as may are active, and is refused (429) when as many as may wait.
+/// Start a run of a job. The run is queued if the concurrency limit is reached, and rejected (429) if the queue is
+/// full.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:run", tag = "jobs", operation_id = "start_run",
     params(ChangeQuery), request_body = Option<RunRequest>, responses((status = 200, body = RunAnswer)))]
 pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -101,7 +102,7 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
         None => None,
     };
     let identity = Identity::of(&ctx, &bytes)?;
-    // A retry asks for the same run.
+    // A retry requests the same run.
     let id = RunId(identity.id().0);
     let order = RunOrder { key: key.clone(), id, params, payload };
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(Command::StartRun(order))).await?;
@@ -113,7 +114,7 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(committed.began(&ctx, answer, Some(view::Work::Run(run))))
 }
 
-/// Cancel a run that waits or is active; its copies are stopped.
+/// Cancel a queued or active run and stop its replicas.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/runs/{number}:cancel", tag = "jobs",
     operation_id = "cancel_run", params(ChangeQuery), responses((status = 200, body = RunAnswer)))]
 pub(crate) async fn cancel_run(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -131,7 +132,7 @@ fn answer(ctx: &Ctx, committed: &idempotency::Committed, run: &state::JobRun) ->
     committed.answer(ctx, &RunAnswer { index: committed.index(), run, changed: committed.has_changed() })
 }
 
-/// One job.
+/// Get a job.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/job", tag = "jobs", operation_id = "get_job",
     params(ReadQuery), responses((status = 200, body = Job)))]
 pub(crate) async fn get_job(ctx: Ctx) -> Result<Response, ApiError> {

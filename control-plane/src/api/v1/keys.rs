@@ -1,4 +1,4 @@
-//! API keys: made, listed without their secret, revoked.
+//! Handlers for creating, listing and revoking API keys. Listings never include the secret.
 
 use std::ops::Bound;
 
@@ -34,7 +34,7 @@ pub(crate) fn shown(id: KeyId, row: &Row) -> ApiKey {
     }
 }
 
-/// Your API keys; with `access`, everybody's.
+/// List your API keys. With the `access` permission, lists those of all users.
 #[utoipa::path(get, path = "/v1/keys", tag = "access", operation_id = "list_keys", params(ListQuery),
     responses((status = 200, body = Page<ApiKey>)))]
 pub(crate) async fn list_keys(ctx: Ctx) -> Result<Response, ApiError> {
@@ -48,7 +48,7 @@ pub(crate) async fn list_keys(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(shown(*id, row)))?)
 }
 
-/// One of your API keys; with `access`, anybody's.
+/// Get one of your API keys. With the `access` permission, gets any user's key.
 #[utoipa::path(get, path = "/v1/keys/{key}", tag = "access", operation_id = "get_key", params(ReadQuery),
     responses((status = 200, body = ApiKey)))]
 pub(crate) async fn get_key(ctx: Ctx) -> Result<Response, ApiError> {
@@ -68,9 +68,10 @@ fn find<'s>(ctx: &Ctx, state: &'s State, id: KeyId) -> Result<&'s Row, ApiError>
     row.map(|row| &**row).ok_or_else(|| ApiError::not_found(format!("there is no API key {id}")).hint("`optimus access keys` lists them"))
 }
 
-/// Make an API key. It acts for its user, and may do no more than the user may. Its text is in this answer and nowhere else.
+/// Create an API key. The key acts as its user and never has more permissions than that user. The secret appears only
+/// in this response.
 ///
-/// A repeated request makes another key: the text is never stored, so it cannot be given again.
+/// A repeated request creates another key, because the secret is not stored and cannot be returned again.
 #[utoipa::path(post, path = "/v1/keys", tag = "access", operation_id = "create_key", request_body = KeyRequest,
     responses((status = 201, body = KeyAnswer)))]
 pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -90,7 +91,7 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let places = places.into_iter().map(|p| scope(p.project, p.environment)).collect::<Result<Vec<_>, _>>()?;
     let state = ctx.read(Freshness::default()).await?;
     let user = match (user, ctx.principal().who()) {
-        // A key that made keys would outlive its own revocation.
+        // A key that could create keys would survive its own revocation.
         (_, Who::User(_, By::Key(_))) => return Err(ApiError::forbidden("an API key makes no others", "log in, and make it then")),
         (None, Who::User(name, _)) => name.clone(),
         (Some(user), Who::User(name, _)) if user == *name => user,
@@ -127,7 +128,7 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Revoke an API key. Every server refuses it within five seconds.
+/// Revoke an API key. All servers reject it within five seconds.
 #[utoipa::path(delete, path = "/v1/keys/{key}", tag = "access", operation_id = "revoke_key", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn revoke_key(mut ctx: Ctx) -> Result<Response, ApiError> {

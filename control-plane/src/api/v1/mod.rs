@@ -1,4 +1,4 @@
-//! The handlers of `/v1`, a file per resource.
+//! The `/v1` handlers, with one file per resource.
 
 pub(crate) mod access;
 pub(crate) mod actions;

@@ -1,4 +1,4 @@
-//! Looking at nodes.
+//! Handlers for listing, inspecting and removing nodes.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::api::context::Ctx;
 use crate::api::idempotency::ChangeQuery;
 use crate::api::problem::ApiError;
 
-/// The nodes, in the order they joined.
+/// List nodes in the order they joined.
 #[utoipa::path(get, path = "/v1/nodes", tag = "nodes", operation_id = "list_nodes", params(ListQuery),
     responses((status = 200, body = Page<Node>)))]
 pub(crate) async fn list_nodes(ctx: Ctx) -> Result<Response, ApiError> {
@@ -29,7 +29,7 @@ pub(crate) async fn list_nodes(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// A node by id or name. Of several of one name, the one that is up, then the newest.
+/// Finds a node by id or name. If several have the same name, prefers one that is up, then the newest.
 pub(crate) fn find(state: &State, wanted: &str) -> Result<Arc<state::Node>, ApiError> {
     let by_id = wanted.parse::<NodeId>().ok().and_then(|id| state.nodes.get(&id));
     let by_name = || state.nodes.values().filter(|node| node.facts.name == wanted).max_by_key(|node| (node.up, node.id));
@@ -39,7 +39,7 @@ pub(crate) fn find(state: &State, wanted: &str) -> Result<Arc<state::Node>, ApiE
     })
 }
 
-/// One node, by id or name.
+/// Get a node by id or name.
 #[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", operation_id = "get_node", params(ReadQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
@@ -49,7 +49,7 @@ pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::node(&state, &node, ctx.store().env.clock.now()))
 }
 
-/// Remove a node for good: its certificate is revoked, its sessions end, and its copies start elsewhere.
+/// Remove a node permanently. Its certificate is revoked, its sessions end, and its replicas start on other nodes.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", operation_id = "remove_node", params(ChangeQuery),
     responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -57,7 +57,8 @@ pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     let wanted = ctx.param("node")?.to_owned();
     let remove = |state: &State| {
         let node = find(state, &wanted)?;
-        // Its copies count as gone at once, and an exclusive one may still run until its lease ends.
+        // Removal marks the node's replicas as gone immediately, but an exclusive replica may keep running until its
+        // lease ends.
         if let Some(alloc) =
             state.allocs_on(node.id).find(|alloc| is_exclusive(state, alloc) && (alloc.run || node.up && !alloc.has_ended()))
         {

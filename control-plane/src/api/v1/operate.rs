@@ -1,4 +1,4 @@
-//! What operators do with nodes: labels, pools, cordons, drains, rebalancing.
+//! Handlers for node maintenance: labels, pools, cordoning, draining and rebalancing.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ use crate::api::json;
 use crate::api::paging::at_length;
 use crate::api::problem::ApiError;
 
-/// Longest value of a label, as of those of workloads.
+/// Maximum length of a label value, the same as for workload labels.
 const LABEL_MAX: usize = 255;
 const EVERY: (Span, Span) = (Span::secs(60), Span::secs(30 * 86_400));
 const MOVES_MAX: u32 = 1000;
 
 reads! {
     PreviewQuery {
-        /// Daemons stay.
+        /// Leave daemons running.
         #[serde(default)]
         pub keep_daemons: bool,
     }
@@ -54,18 +54,18 @@ fn found(ctx: &Ctx, state: &State) -> Result<NodeId, ApiError> {
     Ok(nodes::find(state, ctx.param("node")?)?.id)
 }
 
-/// What can be set of a node.
+/// The settable fields of a node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeSettings {
-    /// Over those of its agent.
+    /// Labels that override those reported by the agent.
     pub labels: BTreeMap<String, String>,
-    /// Unset: that of its agent.
+    /// If unset, the pool configured on the agent applies.
     pub pool: Option<Name>,
     pub cordoned: bool,
 }
 
-/// Change some of a node's `labels`, its `pool` and whether it is `cordoned` in one step; `false` also ends a drain.
+/// Update a node's `labels`, `pool` and `cordoned` in one step. Setting `cordoned` to `false` also ends a drain.
 #[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes", operation_id = "patch_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn patch_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -94,7 +94,7 @@ fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'
     Ok(())
 }
 
-/// Set labels of a node, over those of its agent; null takes one away.
+/// Set node labels, overriding those of its agent. A null value removes a label.
 #[utoipa::path(post, path = "/v1/nodes/{node}:label", tag = "nodes", operation_id = "label_node", params(ChangeQuery),
     request_body = LabelRequest, responses((status = 200, body = Node)))]
 pub(crate) async fn label_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -103,7 +103,7 @@ pub(crate) async fn label_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::Labels(labels)).await
 }
 
-/// Put a node into a pool.
+/// Assign a node to a pool.
 #[utoipa::path(post, path = "/v1/nodes/{node}:pool", tag = "nodes", operation_id = "set_node_pool", params(ChangeQuery),
     request_body = Option<PoolRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn set_node_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -111,7 +111,7 @@ pub(crate) async fn set_node_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::Pool(pool)).await
 }
 
-/// Give a node no new copies; those it has stay.
+/// Cordon a node: no new replicas are placed on it, and existing ones keep running.
 #[utoipa::path(post, path = "/v1/nodes/{node}:cordon", tag = "nodes", operation_id = "cordon_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn cordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -119,7 +119,7 @@ pub(crate) async fn cordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::Cordon).await
 }
 
-/// Let a node take copies again; also ends a drain.
+/// Uncordon a node so that it accepts replicas again. This also ends a drain.
 #[utoipa::path(post, path = "/v1/nodes/{node}:uncordon", tag = "nodes", operation_id = "uncordon_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn uncordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -127,7 +127,7 @@ pub(crate) async fn uncordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::Uncordon).await
 }
 
-/// Empty a node: its copies are replaced elsewhere, as many at a time as may be missing of their workload.
+/// Drain a node: its replicas are replaced on other nodes, as many at a time as each workload allows to be unavailable.
 #[utoipa::path(post, path = "/v1/nodes/{node}:drain", tag = "nodes", operation_id = "drain_node", params(ChangeQuery),
     request_body = Option<DrainRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -137,7 +137,7 @@ pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::Drain { deadline, keep_daemons }).await
 }
 
-/// Stop emptying a node: what still runs there stays, and it is cordoned only if it was before.
+/// Cancel a drain. Remaining replicas stay on the node, which stays cordoned only if it was cordoned before.
 #[utoipa::path(post, path = "/v1/nodes/{node}:cancel-drain", tag = "nodes", operation_id = "cancel_drain", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn cancel_drain(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -145,7 +145,7 @@ pub(crate) async fn cancel_drain(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(ctx, &bytes, NodeChange::CancelDrain).await
 }
 
-/// Say what a drain would do, copy by copy: where each goes, and what would wait and why.
+/// Preview a drain: where each replica would move, and which would have to wait and why.
 #[utoipa::path(get, path = "/v1/nodes/{node}:preview-drain", tag = "nodes", operation_id = "preview_drain", params(PreviewQuery),
     responses((status = 200, body = DrainPreview)))]
 pub(crate) async fn preview_drain(ctx: Ctx) -> Result<Response, ApiError> {
@@ -156,7 +156,7 @@ pub(crate) async fn preview_drain(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &at_length(|| view::drain_preview(&state, node, query.keep_daemons, now)))
 }
 
-/// How much rebalancing may move, and what it would move now.
+/// Get the rebalancing settings and the moves that rebalancing would make now.
 #[utoipa::path(get, path = "/v1/rebalance", tag = "nodes", operation_id = "get_rebalance", params(ReadQuery),
     responses((status = 200, body = RebalanceAnswer)))]
 pub(crate) async fn get_rebalance(ctx: Ctx) -> Result<Response, ApiError> {
@@ -171,7 +171,7 @@ fn proposed(ctx: &Ctx, state: &State) -> RebalanceAnswer {
     RebalanceAnswer { index: state.index, moves: view::rebalance_moves(state, &moves), changed: false, settings }
 }
 
-/// Set how much rebalancing may move in each interval, and whether it also runs by itself.
+/// Set how many replicas rebalancing may move per interval, and whether it runs automatically.
 #[utoipa::path(put, path = "/v1/rebalance", tag = "nodes", operation_id = "set_rebalance", params(ChangeQuery),
     request_body = RebalanceSettings, responses((status = 200, body = RebalanceAnswer)))]
 pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -187,7 +187,7 @@ pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.shown(&ctx, &RebalanceAnswer { changed: committed.has_changed(), ..proposed(&ctx, &committed.state) })
 }
 
-/// Move copies to even out the nodes, within the budget; with `dry_run` only say which.
+/// Move replicas to balance the nodes, within the move budget. With `dry_run`, only list the moves.
 #[utoipa::path(post, path = "/v1/rebalance", tag = "nodes", operation_id = "rebalance", params(ChangeQuery),
     request_body = Option<RebalanceRequest>, responses((status = 200, body = RebalanceAnswer)))]
 pub(crate) async fn rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -206,7 +206,7 @@ pub(crate) async fn rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     })
     .await?;
     let state = &committed.state;
-    // What the budget left out was not flagged.
+    // Moves beyond the budget were not flagged for migration.
     planned.retain(|m| state.allocs.get(&m.alloc).is_some_and(|a| a.migrate));
     let answer = RebalanceAnswer {
         index: state.index,

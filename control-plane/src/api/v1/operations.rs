@@ -1,4 +1,5 @@
-//! Long work of every kind as one list: what a program waits for, or calls off, without knowing what it is.
+//! Long-running operations of all kinds in one list, so that a client can wait for or cancel one without knowing its
+//! kind.
 
 use axum::response::Response;
 use optimus_common::api::v1::{Operation, OperationState, Page};
@@ -13,7 +14,7 @@ use crate::api::problem::ApiError;
 use crate::api::watch;
 use crate::auth::{Permission, Scope};
 
-/// Place in the list, as a page token has it.
+/// An operation's position in the list, as stored in a page token.
 type Place = (Timestamp, String);
 
 fn place(work: &Work<'_>) -> Place {
@@ -25,7 +26,8 @@ fn after(token: &str) -> Option<Place> {
     Some((Timestamp(at.parse().ok()?), id.to_owned()))
 }
 
-/// Deployments, builds, runs of jobs and work on backups, newest first. Those that are over are kept for a while.
+/// List deployments, builds, job runs and backup operations, newest first. Finished ones are retained for a limited
+/// time.
 #[utoipa::path(get, path = "/v1/operations", tag = "operations", operation_id = "list_operations", params(ScopedQuery),
     responses((status = 200, body = Page<Operation>)))]
 pub(crate) async fn list_operations(ctx: Ctx) -> Result<Response, ApiError> {
@@ -48,7 +50,7 @@ fn the_work<'a>(ctx: &Ctx, state: &'a State, id: &str) -> Result<Work<'a>, ApiEr
     work.ok_or_else(|| ApiError::not_found("there is no such operation; ended ones are kept for a while only"))
 }
 
-/// One piece of long work. With `index` or If-None-Match, and `wait`: as soon as it changed.
+/// Get an operation. To wait for a change, pass `wait` with `index` or `If-None-Match`.
 #[utoipa::path(get, path = "/v1/operations/{id}", tag = "operations", operation_id = "get_operation", params(WatchQuery),
     responses((status = 200, body = Operation)))]
 pub(crate) async fn get_operation(ctx: Ctx) -> Result<Response, ApiError> {
@@ -63,7 +65,8 @@ pub(crate) async fn get_operation(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::operation(&state, the_work(&ctx, &state, &id)?))
 }
 
-/// Call a deployment, a build, a run or work on backups off: the release before stays, or comes back, and so does the data.
+/// Cancel a deployment, build, job run or backup operation. The previous release and the previous data are kept or
+/// restored.
 #[utoipa::path(post, path = "/v1/operations/{id}:cancel", tag = "operations", operation_id = "cancel_operation", params(ChangeQuery),
     responses((status = 200, body = Operation)))]
 pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -86,14 +89,14 @@ pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError>
             return Err(ApiError::conflict("it is over already"));
         }
         match work {
-            // What waits goes first when a workload's deployment is called off.
+            // An abort applies to the workload's waiting deployment first, if there is one.
             Work::Deployment(row) if state.workload(&row.key).and_then(|w| w.held).is_some_and(|held| held != row.id) => {
                 Err(ApiError::conflict("a newer deployment of the workload waits; cancel that one first"))
             }
             Work::Deployment(row) => {
                 let row_of = Row::Workload(row.key.clone());
                 let abort = Command::Steer { key: row.key.clone(), act: Steering::Abort, why: None, deployment: next };
-                // Nobody deploys in between, whose deployment would be called off instead.
+                // Guard against a concurrent deploy, whose deployment would be aborted instead.
                 Ok(Command::If { stamp: state.stamp(&row_of), row: row_of, then: Box::new(abort) })
             }
             Work::Build(row) => Ok(Command::Build { id: row.id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } }),

@@ -1,7 +1,8 @@
-//! `PATCH`: a JSON merge patch (RFC 7396) of what can be set of an object.
+//! `PATCH` support: applies a JSON merge patch (RFC 7396) to an object's settable fields.
 //!
-//! Whatever has a `GET` and a `PUT` has a `PATCH`. The patch is laid over the settings there are, and goes on as a `PUT` of the
-//! whole: with the same permission, rules and answer. `apply` refuses it if the settings are others by then.
+//! Every object with a `GET` and a `PUT` also has a `PATCH`. The patch is merged into the current settings, and the
+//! request continues as a `PUT` with the same permission, validation and response. `apply` rejects it if the settings
+//! have changed in the meantime.
 
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
@@ -26,14 +27,14 @@ use crate::api::{json as body, revision, routes};
 
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// Changes an object that `PUT` replaces.
+/// Handles a `PATCH` by delegating to the `PUT` handler of the same path.
 pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
     let whole = routes::find(&Method::PUT, ctx.route.path).ok_or_else(|| ApiError::internal("what is patched cannot be replaced"))?;
     lay_over(&mut ctx).await?;
     (whole.handler)(ctx).await
 }
 
-/// Makes the request one for the whole: its body is what there is with the patch laid over it.
+/// Rewrites the request as a full replacement: the body becomes the current settings with the patch applied.
 pub(crate) async fn lay_over(ctx: &mut Ctx) -> Result<(), ApiError> {
     let sent = ctx.take_body();
     let headers = &mut ctx.parts.headers;
@@ -43,7 +44,7 @@ pub(crate) async fn lay_over(ctx: &mut Ctx) -> Result<(), ApiError> {
     }
     let bytes = Zeroizing::new(body::body_bytes(headers, sent, false).await?);
     let patch: Map<String, Value> = body::parse(&bytes)?;
-    // What tells a retry is what was sent: what it is laid over may be another then.
+    // Identify retries by the patch as sent, because the underlying settings may differ by then.
     let asked = ctx.shared.deps.secrets.blind(&bytes);
     let state = ctx.read(Freshness::default()).await?;
     let row = revision::row(ctx, &state)?.ok_or_else(|| ApiError::internal("what is patched has no revision"))?;
@@ -63,7 +64,7 @@ pub(crate) async fn lay_over(ctx: &mut Ctx) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Lays a patch over a value: null takes away, objects are laid over each other, everything else takes the place of what was there.
+/// Applies a merge patch: null removes a field, objects merge recursively, and any other value replaces the old one.
 fn merge(target: &mut Value, patch: Value) {
     let Value::Object(patch) = patch else {
         *target = patch;
@@ -81,12 +82,12 @@ fn merge(target: &mut Value, patch: Value) {
     }
 }
 
-/// What a `PUT` would say to leave an object as it is. Secrets that it may leave out are left out.
+/// Returns the `PUT` body that would leave the object unchanged. Optional secrets are omitted.
 fn settings(ctx: &Ctx, state: &State, row: &Row) -> Result<Value, ApiError> {
     let found = match row {
         Row::Workload(key) => state.workload(key).and_then(|workload| {
             let mut spec = (*state.release(key, workload.release)?.spec).clone();
-            // The number may have been scaled since.
+            // The replica count may have been scaled since the release.
             spec.copies = spec.copies.map(|_| workload.copies);
             Some(value(&WorkloadSettings { spec }))
         }),
@@ -106,7 +107,7 @@ fn settings(ctx: &Ctx, state: &State, row: &Row) -> Result<Value, ApiError> {
         },
         Row::Rebalancing => Some(value(&view::rebalance_settings(state))),
         Row::IdentityIssuer => Some(value(&IdentityIssuerRequest { issuer: state.access.issuer.clone() })),
-        // One value each, which nobody is told.
+        // These consist of a single value that is never disclosed.
         Row::Secret(_) | Row::RecoveryKey => state.stamp(row).map(|_| Ok(json!({}))),
         Row::Node(id) => state.nodes.get(id).map(|node| {
             let labels = node.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();

@@ -1,4 +1,4 @@
-//! Quotas of projects and environments, pools of nodes, volumes.
+//! Handlers for project and environment quotas, node pools and volumes.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
-/// Longest wait for an agent that deletes a volume; it goes on without us. Less than a request may take, so that the answer says so.
+/// Maximum wait for an agent to delete a volume; the deletion continues afterwards. Shorter than the request timeout,
+/// so that the response can explain what happened.
 const ERASED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Commits a removal.
@@ -32,7 +33,7 @@ async fn remove(mut ctx: Ctx, command: Command) -> Result<Response, ApiError> {
     idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?.removed(&ctx)
 }
 
-/// Commits a change and answers with what it made.
+/// Commits a change and responds with the resulting object.
 async fn set<T: serde::Serialize>(
     ctx: Ctx,
     bytes: &[u8],
@@ -42,7 +43,7 @@ async fn set<T: serde::Serialize>(
     let query: ChangeQuery = ctx.query()?;
     let identity = Identity::of(&ctx, bytes)?;
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?;
-    // Somebody removed it meanwhile.
+    // Another request may have removed the object in the meantime.
     let shown = show(&committed.state).ok_or_else(|| ApiError::conflict("it was removed by another request meanwhile"))?;
     committed.shown(&ctx, &shown)
 }
@@ -61,7 +62,7 @@ fn quota_key(ctx: &Ctx, environment: bool) -> Result<QuotaKey, ApiError> {
     Ok(QuotaKey { project: ctx.name("project")?, environment })
 }
 
-/// `shop` or `shop/prod`, as in page tokens.
+/// Parses `shop` or `shop/prod`, as stored in page tokens.
 fn parse_scope(text: &str) -> Result<QuotaKey, ApiError> {
     let bad = |_| ApiError::bad_request("query: page_token is not one of ours");
     let (project, environment) = match text.split_once('/') {
@@ -71,7 +72,7 @@ fn parse_scope(text: &str) -> Result<QuotaKey, ApiError> {
     Ok(QuotaKey { project: Name::new(project).map_err(bad)?, environment })
 }
 
-/// The quotas, by project and environment, each with what is used of it.
+/// List quotas and their usage, by project and environment.
 #[utoipa::path(get, path = "/v1/quotas", tag = "placement", operation_id = "list_quotas", params(ScopedQuery),
     responses((status = 200, body = Page<Quota>)))]
 pub(crate) async fn list_quotas(ctx: Ctx) -> Result<Response, ApiError> {
@@ -114,42 +115,42 @@ async fn delete_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError>
     remove(ctx, Command::RemoveQuota { key }).await
 }
 
-/// The quota of a project, with what is used of it.
+/// Get a project's quota and its usage.
 #[utoipa::path(get, path = "/v1/projects/{project}/quota", tag = "placement", operation_id = "get_project_quota", params(ReadQuery),
     responses((status = 200, body = Quota)))]
 pub(crate) async fn get_project_quota(ctx: Ctx) -> Result<Response, ApiError> {
     show_quota(ctx, false).await
 }
 
-/// Set the most that a project may reserve together, over all its environments. Copies that run stay.
+/// Set the total resources that a project may reserve across all its environments. Running replicas are not affected.
 #[utoipa::path(put, path = "/v1/projects/{project}/quota", tag = "placement", operation_id = "set_project_quota", params(ChangeQuery),
     request_body = QuotaLimits, responses((status = 200, body = Quota)))]
 pub(crate) async fn set_project_quota(ctx: Ctx) -> Result<Response, ApiError> {
     put_quota(ctx, false).await
 }
 
-/// Remove the quota of a project.
+/// Remove a project's quota.
 #[utoipa::path(delete, path = "/v1/projects/{project}/quota", tag = "placement", operation_id = "remove_project_quota",
     params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_project_quota(ctx: Ctx) -> Result<Response, ApiError> {
     delete_quota(ctx, false).await
 }
 
-/// The quota of one environment of a project, with what is used of it.
+/// Get an environment's quota and its usage.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/quota", tag = "placement", operation_id = "get_environment_quota",
     params(ReadQuery), responses((status = 200, body = Quota)))]
 pub(crate) async fn get_environment_quota(ctx: Ctx) -> Result<Response, ApiError> {
     show_quota(ctx, true).await
 }
 
-/// Set the most that one environment of a project may reserve together. Copies that run stay.
+/// Set the total resources that an environment may reserve. Running replicas are not affected.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/quota", tag = "placement", operation_id = "set_environment_quota",
     params(ChangeQuery), request_body = QuotaLimits, responses((status = 200, body = Quota)))]
 pub(crate) async fn set_environment_quota(ctx: Ctx) -> Result<Response, ApiError> {
     put_quota(ctx, true).await
 }
 
-/// Remove the quota of one environment of a project.
+/// Remove an environment's quota.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/quota", tag = "placement", operation_id = "remove_environment_quota",
     params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_environment_quota(ctx: Ctx) -> Result<Response, ApiError> {
@@ -158,7 +159,7 @@ pub(crate) async fn remove_environment_quota(ctx: Ctx) -> Result<Response, ApiEr
 
 // ---- pools ----
 
-/// The pools of nodes, by name.
+/// List node pools by name.
 #[utoipa::path(get, path = "/v1/pools", tag = "placement", operation_id = "list_pools", params(ListQuery),
     responses((status = 200, body = Page<Pool>)))]
 pub(crate) async fn list_pools(ctx: Ctx) -> Result<Response, ApiError> {
@@ -171,7 +172,7 @@ pub(crate) async fn list_pools(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// One pool: its layout, its nodes and what is reserved of them.
+/// Get a pool: its placement strategy (`layout`), its nodes and their reserved resources.
 #[utoipa::path(get, path = "/v1/pools/{pool}", tag = "placement", operation_id = "get_pool", params(ReadQuery),
     responses((status = 200, body = Pool)))]
 pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
@@ -182,7 +183,7 @@ pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &pool)
 }
 
-/// Set how copies are laid out over the nodes of a pool. Copies that run stay where they are.
+/// Set a pool's placement strategy. Running replicas are not moved.
 #[utoipa::path(put, path = "/v1/pools/{pool}", tag = "placement", operation_id = "set_pool", params(ChangeQuery),
     request_body = PoolSettings, responses((status = 200, body = Pool)))]
 pub(crate) async fn set_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -192,7 +193,7 @@ pub(crate) async fn set_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
     set(ctx, &bytes, command, |state| view::pool(state, name.as_str())).await
 }
 
-/// Forget what was set for a pool; its nodes stay in it.
+/// Remove a pool's settings. Its nodes stay in the pool.
 #[utoipa::path(delete, path = "/v1/pools/{pool}", tag = "placement", operation_id = "remove_pool", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_pool(ctx: Ctx) -> Result<Response, ApiError> {
@@ -214,7 +215,8 @@ fn parse_volume(text: &str) -> Result<VolumeKey, ApiError> {
     }
 }
 
-/// The volumes, by project, environment and name, with who holds them. Nobody holds or asks for an orphan.
+/// List volumes and their users, by project, environment and name. An orphan is a volume that no replica holds and no
+/// workload requests.
 #[utoipa::path(get, path = "/v1/volumes", tag = "placement", operation_id = "list_volumes", params(ScopedQuery),
     responses((status = 200, body = Page<Volume>)))]
 pub(crate) async fn list_volumes(ctx: Ctx) -> Result<Response, ApiError> {
@@ -229,7 +231,7 @@ pub(crate) async fn list_volumes(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// One volume, with who holds it.
+/// Get a volume and the replicas that hold it.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/volumes/{volume}", tag = "placement", operation_id = "get_volume",
     params(ReadQuery), responses((status = 200, body = Volume)))]
 pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
@@ -240,7 +242,7 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &view::volume(&state, row))
 }
 
-/// Say on which node a volume lives: copies that ask for it run there. One that is used does not move.
+/// Assign a volume to a node. Replicas that request the volume run on that node. A volume in use cannot be moved.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/volumes/{volume}", tag = "placement", operation_id = "set_volume",
     params(ChangeQuery), request_body = VolumeRequest, responses((status = 200, body = Volume)))]
 pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -255,15 +257,16 @@ pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RemoveVolumeQuery {
-    /// Check and show what would happen, change nothing.
+    /// Validate the request and show the result without changing anything.
     #[serde(default)]
     dry_run: bool,
-    /// Delete its files too. Its node must be up.
+    /// Also delete the volume's files. Its node must be up.
     #[serde(default)]
     files: bool,
 }
 
-/// Remove a volume. Refused while a copy holds it or a workload asks for it. Its files stay on its node unless `files` is said.
+/// Remove a volume. Fails while a replica holds it or a workload requests it. The files stay on the node unless `files`
+/// is set.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/volumes/{volume}", tag = "placement", operation_id = "remove_volume",
     params(RemoveVolumeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -282,12 +285,12 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     if !files || dry_run {
         return committed.removed(&ctx);
     }
-    // Nothing that a client tries again after: that would find no volume, and say that all is well.
+    // Use a status that clients do not retry: a retry would find no volume and report success.
     let left = |what: String| ApiError::conflict(what).hint("make the volume again on the same node, and remove it with its files");
     let Some(volume) = volume.filter(|_| !committed.replayed) else {
         return Err(left("the volume is removed; only the first try of this request was told whether its files are, too".into()));
     };
-    // Last: from here on nobody is given it any more.
+    // Delete the files last, when the volume can no longer be assigned to a replica.
     let VolumeKey { project, environment, name } = key;
     let erased = ctx.shared.deps.agents.erase(volume.node, VolumeErase { project, environment, name });
     let erased = tokio::time::timeout(ERASED_WITHIN, erased).await.unwrap_or(Err(AgentCallError::TimedOut));

@@ -1,4 +1,4 @@
-//! What a deploy would do, and deploys bound to that.
+//! Deploy plans: previews of a deploy, and the check that a deploy still matches its plan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::api::paging::at_length;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
-/// Most moves of one workload that are listed; all are counted.
+/// Maximum number of moves listed per workload. The counts include all moves.
 const MOVES_SHOWN: usize = 1000;
-/// Most fields of one workload that are listed.
+/// Maximum number of changed fields listed per workload.
 const CHANGES_SHOWN: usize = 200;
 
-/// What a deploy of this project file would do: which copies come and go, where and why. Changes nothing.
+/// Preview a deploy of a project file: which replicas would start and stop, where and why. Changes nothing.
 ///
-/// A deploy with the `digest` of the answer as `if_plan` does exactly that, or is refused.
+/// Pass the response's `digest` as `if_plan` in a deploy to have it either follow this plan exactly or fail.
 #[utoipa::path(post, path = "/v1/plan", tag = "workloads", operation_id = "plan", request_body = DeployRequest,
     responses((status = 200, body = PlanAnswer)))]
 pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -43,7 +43,7 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &answer)
 }
 
-/// Whether a deploy is still what was planned, and all of that was seen.
+/// Checks that a deploy still matches the plan with this digest, and that the plan was complete.
 pub(crate) fn check_planned(planned: &PlanAnswer, digest: &str) -> Result<(), ApiError> {
     if planned.digest != digest {
         return Err(ApiError::conflict("it would no longer do what was planned").hint("plan again"));
@@ -56,7 +56,7 @@ pub(crate) fn check_planned(planned: &PlanAnswer, digest: &str) -> Result<(), Ap
     Ok(())
 }
 
-/// Plays a deploy through on a state.
+/// Simulates a deploy on `state`.
 pub(crate) fn planned(state: &State, spec: &ProjectSpec, source: Option<&str>, now: Timestamp) -> Result<PlanAnswer, ApiError> {
     let source: Option<Arc<str>> = source.map(Into::into);
     let key =
@@ -65,18 +65,19 @@ pub(crate) fn planned(state: &State, spec: &ProjectSpec, source: Option<&str>, n
         key: key(workload),
         spec: Arc::new(spec.clone()),
         source: source.clone(),
-        // It ends with the play.
+        // Placeholder id, used only within the simulation.
         deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
     });
-    // Thousands of copies may be placed in it, one after the other.
+    // The simulation may place thousands of replicas, one at a time.
     let plan = at_length(|| plan_deploy(state, items.collect(), now))?;
     let mut workloads: Vec<PlannedWorkload> = plan.workloads.iter().map(|planned| shown(state, planned, &spec.workloads)).collect();
     let digest = blake3::hash(&to_json(&(timeless(&workloads), plan.cut_short, spec))?).to_hex().to_string();
-    workloads.iter_mut().for_each(|planned| planned.moves.truncate(MOVES_SHOWN)); // the digest is of all
+    workloads.iter_mut().for_each(|planned| planned.moves.truncate(MOVES_SHOWN)); // the digest covers all moves
     Ok(PlanAnswer { index: plan.index, digest, cut_short: plan.cut_short, workloads, spec: spec.clone() })
 }
 
-/// The same whenever it is planned: the time to approve a deployment in begins with the deployment.
+/// Clears approval deadlines, which count from the start of the deployment, so that the digest does not depend on the
+/// time of planning.
 fn timeless(workloads: &[PlannedWorkload]) -> Vec<PlannedWorkload> {
     let mut workloads = workloads.to_vec();
     for waits in workloads.iter_mut().filter_map(|planned| planned.waits.as_mut()) {
@@ -95,7 +96,7 @@ fn shown(state: &State, planned: &Planned, specs: &BTreeMap<Name, WorkloadSpec>)
     if let (Some(workload), Some(wanted)) = (held, specs.get(&key.workload))
         && let Some(release) = state.release(key, workload.release)
     {
-        // The number may have been scaled since; a file that names none leaves it.
+        // The replica count may have been scaled since the release. A file without `copies` keeps it.
         let old = WorkloadSpec { copies: Some(workload.copies), ..(*release.spec).clone() };
         let new = WorkloadSpec { copies: wanted.copies.or(old.copies), ..wanted.clone() };
         changes = differences(&old, &new);
@@ -148,7 +149,7 @@ fn shown(state: &State, planned: &Planned, specs: &BTreeMap<Name, WorkloadSpec>)
     }
 }
 
-/// Leaves in which two values differ, as dotted fields; at most 200.
+/// Returns the leaf fields in which two values differ, as dotted paths; at most 200.
 pub(crate) fn differences(from: &impl Serialize, to: &impl Serialize) -> Vec<SpecChange> {
     let mut found = Vec::new();
     let json = |value: Result<Value, _>| value.unwrap_or(Value::Null);

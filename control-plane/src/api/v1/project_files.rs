@@ -1,4 +1,4 @@
-//! Project files as text, with or without a folder beside them: for who has no command line at hand.
+//! Parses a project file on the server, with or without its source directory, for users who have no CLI.
 
 use axum::response::Response;
 use optimus_common::WorkloadKey;
@@ -16,10 +16,10 @@ use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 use crate::sources::UPLOADED_MAX;
 
-/// Read a project file as `optimus deploy` reads it. Changes nothing.
+/// Parse a project file as `optimus deploy` does. Changes nothing.
 ///
-/// Without `files` only its text is read: a workload that runs keeps the files it was deployed with. The answer's `request` is what
-/// `POST /v1/plan` and `POST /v1/deploy` take.
+/// Without `files`, only the text is parsed, and a running workload keeps the files it was deployed with. Pass the
+/// response's `request` to `POST /v1/plan` or `POST /v1/deploy`.
 #[utoipa::path(post, path = "/v1/project-files:read", tag = "workloads", operation_id = "read_project_file",
     request_body = ReadFileRequest, responses((status = 200, body = ReadFileAnswer)))]
 pub(crate) async fn read_project_file(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -30,7 +30,7 @@ pub(crate) async fn read_project_file(mut ctx: Ctx) -> Result<Response, ApiError
         Some(files) => with_files(&ctx, asked, files).await?,
         None => text_alone(&ctx, asked).await?,
     };
-    // The file may name another project than the one asked about.
+    // The file may name a different project than the request does.
     let spec = &answer.request.spec;
     ctx.allow(Permission::Deploy, &Scope::Environment(spec.project.clone(), spec.environment.clone()))?;
     check_spec(spec)?;
@@ -53,7 +53,7 @@ async fn text_alone(ctx: &Ctx, asked: ReadFileRequest) -> Result<ReadFileAnswer,
 }
 
 async fn with_files(ctx: &Ctx, asked: ReadFileRequest, files: Digest) -> Result<ReadFileAnswer, ApiError> {
-    // Before anything is read for somebody who may not deploy it.
+    // Check the permission before reading any files.
     ctx.allow(Permission::Deploy, &Scope::Environment(asked.project.clone(), asked.environment.clone()))?;
     let deps = &ctx.shared.deps;
     let sources = deps.sources.as_ref().ok_or_else(|| ApiError::conflict("this server reads no folders").hint("`optimus deploy` does"))?;

@@ -1,4 +1,4 @@
-//! Projects: what there is of each.
+//! Handlers for listing and inspecting projects.
 
 use axum::response::Response;
 use optimus_common::api::environments::Project;
@@ -10,7 +10,7 @@ use super::{ListQuery, ReadQuery};
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
 
-/// The projects by name, with what you may see of each.
+/// List projects by name, each limited to the environments you may see.
 #[utoipa::path(get, path = "/v1/projects", tag = "environments", operation_id = "list_projects", params(ListQuery),
     responses((status = 200, body = Page<Project>)))]
 pub(crate) async fn list_projects(ctx: Ctx) -> Result<Response, ApiError> {
@@ -22,7 +22,7 @@ pub(crate) async fn list_projects(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, of)| Some(view::project(&state, name, &of)))?)
 }
 
-/// One project, with what you may see of it.
+/// Get a project, limited to the environments you may see.
 #[utoipa::path(get, path = "/v1/projects/{project}", tag = "environments", operation_id = "get_project", params(ReadQuery),
     responses((status = 200, body = Project)))]
 pub(crate) async fn get_project(ctx: Ctx) -> Result<Response, ApiError> {

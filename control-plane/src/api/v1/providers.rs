@@ -1,6 +1,7 @@
-//! Identity providers, and programs that somebody lets in.
+//! Handlers for identity providers (SSO) and device logins.
 //!
-//! Whoever sets a provider up decides who it may say somebody is, so it takes all there is to take.
+//! Whoever configures a provider controls which users it can authenticate as, so doing that requires full admin
+//! permission.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,27 +27,27 @@ use crate::api::problem::ApiError;
 use crate::auth::oidc::{self, BEGUN_TTL, ProviderError, Providers, Returned, Vouched};
 use crate::auth::{By, Who, copies, parse_admission};
 
-/// Scopes, and claims that are required.
+/// Maximum number of scopes, and of required claims.
 const ITEMS_MAX: usize = 20;
-/// Longest CA file.
+/// Maximum size of the CA file.
 const CA_MAX: usize = 64 << 10;
 
-/// How one may log in here, beside name and password.
+/// List the available login methods other than name and password.
 #[utoipa::path(get, path = "/v1/login-options", tag = "access", operation_id = "login_options",
     responses((status = 200, body = LoginOptions)))]
 pub(crate) async fn login_options(ctx: Ctx) -> Result<Response, ApiError> {
-    // Also without a leader: people look at the page then, too.
+    // Read local state, so that the login page also works without a leader.
     let state = ctx.store().state();
     let rows = state.access.providers.iter().filter(|(_, row)| row.acts_as.is_none());
     let providers = rows.map(|(name, row)| LoginOption { name: name.clone(), label: row.label.clone() });
     ctx.json(state.index, &LoginOptions { providers: providers.collect() })
 }
 
-/// The page that a provider sends people back to, by the name they know this server by.
+/// Returns the OAuth redirect URI, built from the host name that the client used.
 fn page(ctx: &Ctx) -> Result<String, ApiError> {
     let from_header = || ctx.parts.headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = ctx.parts.uri.authority().map(|authority| authority.as_str()).or_else(from_header);
-    // The gate has checked that it is one of ours.
+    // The middleware has already validated the host.
     Ok(format!("https://{}/login", host.ok_or_else(|| ApiError::bad_request("the request names no host"))?))
 }
 
@@ -54,12 +55,12 @@ fn find(state: &State, name: &Name) -> Result<Arc<Provider>, ApiError> {
     state.access.providers.get(name).cloned().ok_or_else(|| ProviderError::Unknown(name.clone()).into())
 }
 
-/// One that people log in with.
+/// Finds a provider that is for interactive user logins.
 fn of_people(state: &State, name: &Name) -> Result<Arc<Provider>, ApiError> {
     find(state, name).and_then(|of| if of.acts_as.is_none() { Ok(of) } else { Err(ProviderError::Unknown(name.clone()).into()) })
 }
 
-/// The user whom a program acts as that a provider vouches for.
+/// Verifies a program's identity token and returns the user that the provider maps it to.
 pub(super) async fn program(ctx: &Ctx, name: &Name, token: &SecretValue) -> Result<UserName, ApiError> {
     let (state, auth) = (ctx.store().state(), &ctx.shared.deps.auth);
     let provider = find(&state, name)?;
@@ -71,7 +72,8 @@ pub(super) async fn program(ctx: &Ctx, name: &Name, token: &SecretValue) -> Resu
     Ok(user)
 }
 
-/// Begin to log in with an identity provider. The answer says where to send the browser, which gets a cookie to come back with.
+/// Start a login with an identity provider. The response contains the URL to send the browser to, and sets a cookie
+/// that the return request needs.
 #[utoipa::path(post, path = "/v1/identity-providers/{provider}:begin", tag = "access", operation_id = "begin_login",
     responses((status = 200, body = LoginBegun)))]
 pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
@@ -89,7 +91,7 @@ pub(super) fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
     response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("names, digits and base64url fit a header"));
 }
 
-/// Whom the provider vouches for that a browser comes back from.
+/// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.
 pub(super) async fn vouched(ctx: &Ctx, returned: Returned<'_>) -> Result<Vouched, ApiError> {
     let (env, auth, headers) = (&ctx.store().env, &ctx.shared.deps.auth, &ctx.parts.headers);
     let name = Providers::returned(auth.tokens(), headers, returned.state, env.clock.now())?;
@@ -121,7 +123,7 @@ fn shown(name: &Name, row: &Provider) -> IdentityProvider {
     }
 }
 
-/// The identity providers people may log in with.
+/// List identity providers.
 #[utoipa::path(get, path = "/v1/identity-providers", tag = "access", operation_id = "list_identity_providers", params(ListQuery),
     responses((status = 200, body = Page<IdentityProvider>)))]
 pub(crate) async fn list_identity_providers(ctx: Ctx) -> Result<Response, ApiError> {
@@ -132,7 +134,7 @@ pub(crate) async fn list_identity_providers(ctx: Ctx) -> Result<Response, ApiErr
     ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(shown(name, row)))?)
 }
 
-/// One identity provider, without its client secret.
+/// Get an identity provider, without its client secret.
 #[utoipa::path(get, path = "/v1/identity-providers/{provider}", tag = "access", operation_id = "get_identity_provider",
     params(ReadQuery), responses((status = 200, body = IdentityProvider)))]
 pub(crate) async fn get_identity_provider(ctx: Ctx) -> Result<Response, ApiError> {
@@ -142,9 +144,9 @@ pub(crate) async fn get_identity_provider(ctx: Ctx) -> Result<Response, ApiError
     ctx.object(&state, &shown(&name, &*find(&state, &name)?))
 }
 
-/// Let people log in with an identity provider, or change how.
+/// Add or update an identity provider.
 ///
-/// It may say of anybody who they are and what groups they are in, but not take over a user who has a password here.
+/// A provider can assert any identity and group membership, but cannot take over a user who has a local password.
 #[utoipa::path(put, path = "/v1/identity-providers/{provider}", tag = "access", operation_id = "set_identity_provider",
     params(ChangeQuery), request_body = IdentityProviderRequest, responses((status = 200, body = IdentityProvider)))]
 pub(crate) async fn set_identity_provider(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -178,12 +180,12 @@ fn is_issuer(text: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The row, if all of it can be worked with.
+/// Validates a request and converts it to the stored provider.
 fn checked(name: &Name, request: IdentityProviderRequest) -> Result<Provider, ApiError> {
     let IdentityProviderRequest { label, issuer, client_id, client_secret: _, scopes, name_claim, groups_claim, require, ca_pem, acts_as } =
         request;
     if acts_as.is_some() && require.is_empty() {
-        // GitHub vouches for everybody's pipelines.
+        // Without required claims, a shared issuer such as GitHub would admit anyone's pipelines.
         let error =
             ApiError::bad_request("whoever has a token of this provider could act as that user: say with `require` which are yours");
         return Err(error.hint("--require repository=our-team/shop"));
@@ -214,7 +216,7 @@ fn checked(name: &Name, request: IdentityProviderRequest) -> Result<Provider, Ap
     Ok(Provider { label, issuer, client_id, secret: None, scopes, name_claim, groups_claim, require, ca_pem, acts_as, changed_at })
 }
 
-/// Let nobody log in with a provider any more. Sessions go on; `DELETE /v1/sessions/{session}` ends them.
+/// Remove an identity provider. Existing sessions stay valid; end them with `DELETE /v1/sessions/{session}`.
 #[utoipa::path(delete, path = "/v1/identity-providers/{provider}", tag = "access", operation_id = "remove_identity_provider",
     params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_identity_provider(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -223,12 +225,12 @@ pub(crate) async fn remove_identity_provider(mut ctx: Ctx) -> Result<Response, A
     change(&ctx, &bytes, AccessChange::RemoveProvider { name }).await?.removed(&ctx)
 }
 
-/// Let a program in as yourself that runs where there is no browser. It gets a session of its own.
+/// Approve a device login, for a program that runs without a browser. The program gets its own session as your user.
 #[utoipa::path(post, path = "/v1/device-logins", tag = "access", operation_id = "admit_device", params(ChangeQuery),
     request_body = DeviceLogin, responses((status = 200, body = DeviceAdmitted)))]
 pub(crate) async fn admit_device(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (bytes, DeviceLogin { code }) = body(&mut ctx).await?;
-    // A key that let programs in would outlive its own revocation, and its limits.
+    // An API key that could approve device logins would escape its own limits and survive its revocation.
     let Who::User(user, By::Session(_)) = ctx.principal().who().clone() else {
         return Err(ApiError::forbidden("only a user who has logged in lets a program in", "log in, and open the link then"));
     };
@@ -242,7 +244,7 @@ fn shown_issuer(state: &State) -> Result<IdentityIssuer, ApiError> {
     Ok(IdentityIssuer { issuer: copies::issuer(&state.access, cluster) })
 }
 
-/// Who signs the tokens of workloads, as others know this cluster.
+/// Get the issuer of workload identity tokens.
 #[utoipa::path(get, path = "/v1/identity-issuer", tag = "access", operation_id = "get_identity_issuer",
     responses((status = 200, body = IdentityIssuer)))]
 pub(crate) async fn get_identity_issuer(ctx: Ctx) -> Result<Response, ApiError> {
@@ -250,7 +252,8 @@ pub(crate) async fn get_identity_issuer(ctx: Ctx) -> Result<Response, ApiError> 
     ctx.object(&state, &shown_issuer(&state)?)
 }
 
-/// Say by which address others know this cluster. They read `/.well-known/openid-configuration` there, from us or a copy of it.
+/// Set the issuer URL of workload identity tokens. Verifiers fetch `/.well-known/openid-configuration` from it, served
+/// by this cluster or by a copy of that document.
 #[utoipa::path(put, path = "/v1/identity-issuer", tag = "access", operation_id = "set_identity_issuer", params(ChangeQuery),
     request_body = IdentityIssuerRequest, responses((status = 200, body = IdentityIssuer)))]
 pub(crate) async fn set_identity_issuer(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -262,7 +265,8 @@ pub(crate) async fn set_identity_issuer(mut ctx: Ctx) -> Result<Response, ApiErr
     committed.shown(&ctx, &shown_issuer(&committed.state)?)
 }
 
-/// Replace the key that access tokens are signed with. Tokens made before are refused at once; sessions go on and get new ones.
+/// Replace the key that signs access tokens. Existing tokens are rejected immediately. Sessions stay valid and get new
+/// tokens.
 #[utoipa::path(post, path = "/v1/signing-keys:replace", tag = "access", operation_id = "replace_signing_keys", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn replace_signing_keys(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,4 +1,4 @@
-//! What reads and lists can be asked with, each in one place.
+//! Query parameters shared by all reads and lists.
 
 use optimus_common::{Name, Span};
 
@@ -6,20 +6,21 @@ use crate::api::context::Ctx;
 use crate::api::paging::PageRequest;
 use crate::api::problem::ApiError;
 
-/// The query of a read: what is named here, and how fresh the state must be that it is answered from. With `pages`, of a list.
+/// Defines the query type of a read: the given fields plus the consistency parameters. With `pages`, also adds the
+/// pagination parameters.
 macro_rules! reads {
     ($(#[$about:meta])* $name:ident pages { $($fields:tt)* }) => {
         crate::api::v1::reads! { $(#[$about])* $name {
             $($fields)*
-            /// Items of a page: default 50, at most 1000.
+            /// Items per page: 50 by default, at most 1000.
             #[param(minimum = 1)]
             pub page_size: Option<u32>,
-            /// `next_page_token` of the page before.
+            /// The `next_page_token` of the previous page.
             pub page_token: Option<String>,
         } }
 
         impl $name {
-            /// Which page is asked for of the list `of`, which names also what else chooses its items.
+            /// Returns the requested page. `of` identifies the list and any parameters that select its items.
             pub fn page_of(
                 &self,
                 ctx: &crate::api::context::Ctx,
@@ -38,14 +39,14 @@ macro_rules! reads {
             $($fields)*
             /// `linearizable` (default) or `stale`.
             pub consistency: Option<crate::api::context::Consistency>,
-            /// Answer from no older a state than this index (`Optimus-Index` of an earlier answer): wait for it, up to 5 s.
+            /// Wait up to 5 s until the state has reached this index, the `Optimus-Index` of an earlier response.
             pub min_index: Option<u64>,
-            /// With `consistency=stale`: refuse (503) if the state may be older than this.
+            /// With `consistency=stale`, fail with 503 if the state may be older than this.
             pub max_staleness: Option<optimus_common::Span>,
         }
 
         impl $name {
-            /// What is asked of the state it is answered from.
+            /// Returns the read's freshness requirements.
             pub fn fresh(&self) -> crate::api::context::Freshness {
                 let (consistency, min_index, max_staleness) = (self.consistency, self.min_index, self.max_staleness);
                 crate::api::context::Freshness { consistency, min_index, max_staleness }
@@ -56,50 +57,50 @@ macro_rules! reads {
 pub(crate) use reads;
 
 reads! {
-    /// Of one object.
+    /// Query for reading one object.
     ReadQuery {}
 }
 
 reads! {
-    /// Of one that can wait for a change.
+    /// Query for reading one object, with long polling.
     WatchQuery {
-        /// Answer when it changed after this state index.
+        /// Respond once the object has changed after this state index.
         pub index: Option<u64>,
-        /// How long to wait for it: default 30 s, at most 60 s.
+        /// Maximum time to wait for a change: 30 s by default, at most 60 s.
         pub wait: Option<Span>,
     }
 }
 
 reads! {
-    /// Of a list.
+    /// Query for a list.
     ListQuery pages {}
 }
 
 reads! {
-    /// Of a list of what belongs to projects and environments.
+    /// Query for a list of objects that belong to projects and environments.
     ScopedQuery pages {
-        /// Only this project.
+        /// Filter by project.
         pub project: Option<Name>,
-        /// Only environments of this name.
+        /// Filter by environment name.
         pub environment: Option<Name>,
     }
 }
 
 impl ListQuery {
-    /// Which page of the list `of` is asked for.
+    /// Returns the requested page of the list named `of`.
     pub fn page(&self, ctx: &Ctx, of: impl Into<String>) -> Result<PageRequest, ApiError> {
         self.page_of(ctx, of.into())
     }
 }
 
 impl ScopedQuery {
-    /// Which page of the list `of` is asked for.
+    /// Returns the requested page of the list named `of`.
     pub fn page(&self, ctx: &Ctx, of: &str) -> Result<PageRequest, ApiError> {
         let ScopedQuery { project, environment, .. } = self;
         self.page_of(ctx, format!("{of} {project:?} {environment:?}"))
     }
 
-    /// Whether something of this environment may be on it.
+    /// Returns whether this environment matches the query's filters.
     pub fn takes(&self, project: &Name, environment: &Name) -> bool {
         self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
     }

@@ -1,4 +1,4 @@
-//! Looking at the releases kept of a workload.
+//! Handlers for listing and inspecting a workload's retained releases.
 
 use axum::response::Response;
 use optimus_common::api::releases::Release;
@@ -12,7 +12,7 @@ use super::{ListQuery, ReadQuery, deploy, workloads};
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
 
-/// The releases kept of a workload, newest first, without the files they came from.
+/// List a workload's retained releases, newest first, without their project files.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/releases", tag = "workloads",
     operation_id = "list_releases", params(ListQuery), responses((status = 200, body = Page<Release>)))]
 pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
@@ -29,7 +29,7 @@ pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// One release, with the project file it was deployed from, and what of the workload is no longer as that says.
+/// Get a release, with the project file that it was deployed from and the workload's drift from that file.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/releases/{number}", tag = "workloads",
     operation_id = "get_release", params(ReadQuery), responses((status = 200, body = Release)))]
 pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
@@ -44,16 +44,16 @@ pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &Release { drift: drift(&state, row), ..view::release(&state, row, true) })
 }
 
-/// The fields in which a workload is not what the next deploy of its file would make of it.
+/// Returns the fields that redeploying the workload's project file would change.
 fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChange>> {
     let key = &current.key;
     let workload = state.workload(key).filter(|workload| workload.release == current.number)?;
-    // A spec that was changed by itself has no file; the release it was before that has.
+    // A release created by patching the spec has no file, so use the latest earlier release that has one.
     let written = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
     let read = spec::carry_over(&written.spec, key, written.source.as_deref(), &key.environment);
     let Carried { spec: mut file, unsaid, .. } = read.ok()?;
     deploy::fill_one(state, &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() }, &mut file, unsaid);
-    // A file that names no number leaves the one there is.
+    // A file without `copies` keeps the current replica count.
     file.copies = file.copies.or(Some(workload.copies));
     Some(differences(&file, &WorkloadSpec { copies: Some(workload.copies), ..(*current.spec).clone() }))
 }

@@ -1,4 +1,4 @@
-//! Secrets: set, listed without their values, removed.
+//! Handlers for setting, listing and removing secrets. Values are never returned.
 
 use axum::response::Response;
 use optimus_common::api::v1::{self, Page, RemoveAnswer, SecretAnswer, SecretRequest};
@@ -29,7 +29,8 @@ fn shown(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
     Ok(view::secret(state, key, row))
 }
 
-/// The secrets by project, environment and name: their versions and who reads them, never a value.
+/// List secrets by project, environment and name, with their versions and the workloads that use them. Values are never
+/// returned.
 #[utoipa::path(get, path = "/v1/secrets", tag = "secrets", operation_id = "list_secrets", params(ScopedQuery),
     responses((status = 200, body = Page<v1::Secret>)))]
 pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
@@ -58,7 +59,7 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-/// One secret, without its value.
+/// Get a secret, without its value.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "get_secret",
     params(ReadQuery), responses((status = 200, body = v1::Secret)))]
 pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
@@ -68,7 +69,7 @@ pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &shown(&state, &key)?)
 }
 
-/// What is wrong with the body, without a word of what is in it.
+/// Parses the body. Error messages never quote its contents.
 fn parsed(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
     serde_json::from_slice(bytes).map_err(|_| {
         let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
@@ -79,7 +80,7 @@ fn parsed(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
     })
 }
 
-/// Set a secret. The same value again makes no new version. What runs keeps the version it was deployed with until it is
+/// Set a secret. Setting the same value again creates no new version. A running workload keeps its version until it is
 /// deployed or restarted.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "set_secret",
     params(ChangeQuery), request_body = SecretRequest, responses((status = 200, body = SecretAnswer)))]
@@ -93,7 +94,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let query: ChangeQuery = ctx.query()?;
     let secrets = ctx.shared.deps.secrets.clone();
-    // What is kept to know the request again must say nothing of the value.
+    // The stored request fingerprint must reveal nothing about the value.
     let identity = Identity::of(&ctx, &secrets.blind(&bytes))?;
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
@@ -111,7 +112,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         let (project, environment) = (key.vault.project.clone(), key.vault.environment.clone());
         let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
         let deployment = DeploymentId(ctx.store().env.new_id());
-        // Where it is read from files that may change, nothing has to start anew.
+        // A workload that reads the secret from an updatable file needs no restart.
         let state = &committed.state;
         let release = state.workload(&workload).and_then(|row| state.release(&workload, row.release));
         let (command, told) = match release.is_some_and(|release| release.spec.starts_with_secret(&key.name)) {
@@ -119,7 +120,8 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
             false => (Command::TakeSecrets { key: workload, deployment }, &mut refreshed),
         };
         match ctx.store().propose(command).await? {
-            // It was stopped or removed meanwhile, or is a job, whose next run has the new version anyway.
+            // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
+            // anyway.
             Applied::Refused(_) => {}
             _ => told.push(reader.workload.clone()),
         }
@@ -128,7 +130,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.answer(&ctx, &SecretAnswer { index, changed, secret, restarted, refreshed })
 }
 
-/// Remove a secret that no workload uses, with all its versions.
+/// Remove an unused secret and all its versions.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "remove_secret",
     params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {

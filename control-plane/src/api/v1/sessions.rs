@@ -1,4 +1,4 @@
-//! Logging in, with a browser or a program, and the sessions that come of it.
+//! Handlers for browser and program logins, and for the resulting sessions.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -28,14 +28,16 @@ use crate::auth::{AuthError, By, LoginError, Opened, PROGRAM_TTL, Permission, Sc
 use crate::identity::pem;
 use crate::store::Acting;
 
-/// Shortest secret of a program that may be let in: nobody guesses it.
+/// Minimum length of a device secret, so that it cannot be guessed.
 const DEVICE_SECRET_MIN: usize = 32;
 
-/// Make a code that opens one session of a browser on this server. It is good for five minutes, and is in this answer only.
+/// Create a code that opens one browser session on this server. The code is valid for five minutes and appears only in
+/// this response.
 #[utoipa::path(post, path = "/v1/login-codes", tag = "access", operation_id = "create_login_code",
     responses((status = 201, body = LoginCodeAnswer)))]
 pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
-    // The session is the admin token's; nobody else may hand that out, whatever their role. Root could read the token itself.
+    // The session has the admin token's privileges, so no role is enough to create one. Root is allowed because it
+    // could read the token.
     if !ctx.principal().holds_the_host() {
         return Err(ApiError::forbidden("a link is made with the admin token", "open the console and log in with name and password"));
     }
@@ -46,12 +48,12 @@ pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Who does it, for the audit log, where the credential comes with the body.
+/// Builds the audit actor for a request whose credential is in the body.
 fn named(ctx: &Ctx, who: String) -> Actor {
     Actor { who, ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path()) }
 }
 
-/// Opens a session for somebody who has proved who they are.
+/// Opens a session for an authenticated user.
 async fn open(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, ttl: Option<Span>) -> Result<Opened, ApiError> {
     let client = ctx.parts.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let from = (ctx.trace.client.to_string(), client);
@@ -60,14 +62,14 @@ async fn open(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, t
     Ok(acting.answers_for(opening).await?)
 }
 
-/// A password was given; who it is, once that is known.
+/// Checks a password and opens a session for its user.
 async fn by_password(ctx: &Ctx, user: String, password: &SecretValue, browser: bool) -> Result<(UserName, Opened), ApiError> {
     let typed = Zeroizing::new(password.reveal().to_owned());
     match ctx.shared.deps.auth.check_password(ctx.store(), &user, typed, attempt(ctx)).await {
         Ok(name) => Ok((name.clone(), open(ctx, &name, browser, None, None).await?)),
         Err(error) => {
             if matches!(error, LoginError::Wrong | LoginError::Auth(AuthError::Throttled { .. })) {
-                // What was typed as a name may have been the password.
+                // Only log known user names, because the user may have typed a password into the name field.
                 let known = UserName::new(&user).ok().filter(|name| ctx.store().state().access.users.contains_key(name));
                 let who = known.map_or_else(|| "nobody known".to_owned(), |name| format!("somebody as {name}"));
                 ctx.shared.notes.denied(ctx.store(), named(ctx, who), error.to_string());
@@ -77,14 +79,14 @@ async fn by_password(ctx: &Ctx, user: String, password: &SecretValue, browser: b
     }
 }
 
-/// Notes that somebody was turned away.
+/// Records a denied login in the audit log.
 fn note_denied(ctx: &Ctx, error: &ApiError) {
     if !error.status.is_server_error() {
         ctx.shared.notes.denied(ctx.store(), named(ctx, "nobody known".into()), error.detail.clone());
     }
 }
 
-/// An identity provider has sent the browser back.
+/// Opens a session for a browser that has returned from an identity provider.
 async fn by_provider(ctx: &Ctx, returned: Returned<'_>) -> Result<Opened, ApiError> {
     let denied = |error: &ApiError| note_denied(ctx, error);
     let vouched = providers::vouched(ctx, returned).await.inspect_err(denied)?;
@@ -94,8 +96,8 @@ async fn by_provider(ctx: &Ctx, returned: Returned<'_>) -> Result<Opened, ApiErr
     open(ctx, &name, true, None, None).await
 }
 
-/// Log in with a browser: with name and password, with the code of a link, or with that of an identity provider. The session is a
-/// cookie that scripts cannot read; every server of the cluster takes it.
+/// Log in from a browser with a name and password, a login link's code, or an identity provider's code. The session is
+/// an HttpOnly cookie that every server in the cluster accepts.
 #[utoipa::path(post, path = "/v1/sessions", tag = "access", operation_id = "log_in", request_body = LoginRequest,
     responses((status = 201, body = SessionAnswer)))]
 pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -132,13 +134,13 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// End the session that the request comes with.
+/// End the current session.
 #[utoipa::path(delete, path = "/v1/sessions", tag = "access", operation_id = "log_out",
     responses((status = 204, description = "The session is over, and its cookie taken back.")))]
 pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
     match ctx.principal().who() {
         Who::User(_, By::Session(id)) => {
-            // One that is gone already is as good.
+            // A session that has already ended is not an error.
             ctx.store().propose(optimus_core::state::Command::Access(AccessChange::EndSession { id: *id })).await?;
         }
         _ => ctx.shared.deps.auth.log_out(&ctx.parts.headers, ctx.store().env.clock.now()),
@@ -154,7 +156,7 @@ fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
     response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("base64url and digits fit a header"));
 }
 
-/// Log in as a program, or get the next tokens.
+/// Log in as a program, or refresh its tokens.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_tokens", request_body = TokenRequest,
     responses((status = 201, body = TokenAnswer)))]
 pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -214,7 +216,7 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// The public keys that access tokens, and the tokens of workloads, are signed with, as a JSON Web Key Set.
+/// Get the public keys that verify access tokens and workload identity tokens, as a JSON Web Key Set.
 #[utoipa::path(get, path = "/.well-known/jwks.json", tag = "access", operation_id = "jwks",
     responses((status = 200, body = serde_json::Value)))]
 pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
@@ -224,7 +226,7 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
         serde_json::json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": key.id, "x": x })
     });
     let of_copies = state.access.vouching.iter().filter_map(|key| {
-        // An uncompressed point: 4, x, y.
+        // An uncompressed point: the byte 4, then x and y.
         let (x, y) = key.public.get(1..65)?.split_at(32);
         let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
         Some(serde_json::json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y }))
@@ -232,7 +234,8 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &serde_json::json!({ "keys": of_copies.chain(ours).collect::<Vec<_>>() }))
 }
 
-/// What others need to know to check the tokens of workloads (OpenID Connect Discovery). 404 until the cluster has an issuer.
+/// Get the OpenID Connect discovery document for verifying workload identity tokens. Returns 404 until an issuer is
+/// set.
 #[utoipa::path(get, path = "/.well-known/openid-configuration", tag = "access", operation_id = "openid_configuration",
     responses((status = 200, body = serde_json::Value)))]
 pub(crate) async fn openid_configuration(ctx: Ctx) -> Result<Response, ApiError> {
@@ -253,7 +256,7 @@ pub(crate) async fn openid_configuration(ctx: Ctx) -> Result<Response, ApiError>
     ctx.json(state.index, &document)
 }
 
-/// Your sessions; with `access`, everybody's.
+/// List your sessions. With the `access` permission, lists those of all users.
 #[utoipa::path(get, path = "/v1/sessions", tag = "access", operation_id = "list_sessions", params(ListQuery),
     responses((status = 200, body = Page<Session>)))]
 pub(crate) async fn list_sessions(ctx: Ctx) -> Result<Response, ApiError> {
@@ -266,7 +269,7 @@ pub(crate) async fn list_sessions(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(shown(&ctx, *id, row)))?)
 }
 
-/// One of your sessions; with `access`, anybody's.
+/// Get one of your sessions. With the `access` permission, gets any user's session.
 #[utoipa::path(get, path = "/v1/sessions/{session}", tag = "access", operation_id = "get_session", params(ReadQuery),
     responses((status = 200, body = Session)))]
 pub(crate) async fn get_session(ctx: Ctx) -> Result<Response, ApiError> {
@@ -304,7 +307,7 @@ fn find<'s>(ctx: &Ctx, state: &'s State, id: SessionId) -> Result<&'s Row, ApiEr
         .ok_or_else(|| ApiError::not_found(format!("there is no session {id}")).hint("`optimus access sessions` lists them"))
 }
 
-/// End a session. Every server refuses it within five seconds.
+/// Revoke a session. All servers reject it within five seconds.
 #[utoipa::path(delete, path = "/v1/sessions/{session}", tag = "access", operation_id = "revoke_session", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn revoke_session(mut ctx: Ctx) -> Result<Response, ApiError> {

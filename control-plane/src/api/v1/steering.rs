@@ -1,4 +1,4 @@
-//! What can be asked of a workload's deployment: promote, pause, resume, abort, retry, roll back.
+//! Actions on a workload's deployment: promote, pause, resume, abort, retry, approve and roll back.
 
 use axum::response::Response;
 use optimus_common::DeploymentId;
@@ -12,45 +12,45 @@ use crate::api::idempotency::ChangeQuery;
 use crate::api::json;
 use crate::api::problem::ApiError;
 
-/// Longest reason a person may give.
+/// Maximum length of a user-supplied reason.
 pub const WHY_MAX: usize = 500;
 
-/// Let what proved itself take over: canaries, or the second set.
+/// Promote a deployment: the canaries or the second (blue-green) set replace the old release.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:promote", tag = "deployments",
     operation_id = "promote", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn promote(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Promote).await
 }
 
-/// Move nothing more for now; what dies is replaced. Deadlines stand still.
+/// Pause a deployment. Failed replicas are still replaced, and deadlines are suspended.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:pause", tag = "deployments",
     operation_id = "pause", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn pause(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Pause).await
 }
 
-/// Go on with a paused deployment.
+/// Resume a paused deployment.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:resume", tag = "deployments",
     operation_id = "resume", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn resume(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Resume).await
 }
 
-/// Call the deployment off: the release before stays, or comes back.
+/// Abort a deployment. The previous release is kept or restored.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:abort", tag = "deployments",
     operation_id = "abort", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn abort(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Abort).await
 }
 
-/// Try the release once more whose deployment failed.
+/// Retry the release whose deployment failed.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:retry", tag = "deployments",
     operation_id = "retry", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn retry(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Retry).await
 }
 
-/// Let the deployment begin that waits for an approval, or for the end of a freeze.
+/// Approve a deployment that is waiting for approval or for the end of a deploy freeze.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:approve", tag = "deployments",
     operation_id = "approve", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn approve(ctx: Ctx) -> Result<Response, ApiError> {
@@ -58,7 +58,7 @@ pub(crate) async fn approve(ctx: Ctx) -> Result<Response, ApiError> {
     steer(ctx, |_| Steering::Approve { by }).await
 }
 
-/// Go back to the release that ran before, or to another that is still kept.
+/// Roll back to the previous release, or to another retained release.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:rollback", tag = "deployments",
     operation_id = "rollback", params(ChangeQuery), request_body = Option<SteerRequest>, responses((status = 200, body = ActionAnswer)))]
 pub(crate) async fn rollback(ctx: Ctx) -> Result<Response, ApiError> {

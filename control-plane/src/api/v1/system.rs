@@ -1,4 +1,4 @@
-//! The server itself: health, version, figures, documentation, status.
+//! Handlers for the server itself: health, version, metrics, OpenAPI document and status.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -12,7 +12,7 @@ use crate::api::context::Ctx;
 use crate::api::openapi::{self, NEWEST};
 use crate::api::problem::{ApiError, RETRY_DEFAULT};
 
-/// What older ones send or expect is no longer there.
+/// The oldest supported client version.
 const MIN_CLIENT: &str = "0.1.0";
 
 fn text(kind: &'static str, body: impl Into<Body>) -> Response {
@@ -21,14 +21,14 @@ fn text(kind: &'static str, body: impl Into<Body>) -> Response {
     response
 }
 
-/// Whether the process answers.
+/// Check that the server process is alive.
 #[utoipa::path(get, path = "/healthz", tag = "server", operation_id = "healthz",
     responses((status = 200, description = "The process answers.", body = String, content_type = "text/plain")))]
 pub(crate) async fn healthz(_ctx: Ctx) -> Result<Response, ApiError> {
     Ok(text("text/plain; charset=utf-8", "ok\n"))
 }
 
-/// Whether this server can take writes: it knows a leader.
+/// Check that this server can accept writes, which requires a known leader.
 #[utoipa::path(get, path = "/readyz", tag = "server", operation_id = "readyz",
     responses((status = 200, description = "The control plane has a leader.", body = String, content_type = "text/plain")))]
 pub(crate) async fn readyz(ctx: Ctx) -> Result<Response, ApiError> {
@@ -38,7 +38,7 @@ pub(crate) async fn readyz(ctx: Ctx) -> Result<Response, ApiError> {
     }
 }
 
-/// Version of the server and of the API.
+/// Get the server and API versions.
 #[utoipa::path(get, path = "/v1/version", tag = "server", operation_id = "version", responses((status = 200, body = Version)))]
 pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
@@ -51,7 +51,7 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &version)
 }
 
-/// Figures for Prometheus.
+/// Get metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "server", operation_id = "metrics",
     responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
 pub(crate) async fn metrics(ctx: Ctx) -> Result<Response, ApiError> {
@@ -59,14 +59,14 @@ pub(crate) async fn metrics(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(text(prometheus::TEXT_FORMAT, body))
 }
 
-/// This document.
+/// Get this OpenAPI document.
 #[utoipa::path(get, path = "/v1/openapi.json", tag = "server", operation_id = "openapi",
     responses((status = 200, description = "OpenAPI 3.1.", body = serde_json::Value)))]
 pub(crate) async fn openapi(ctx: Ctx) -> Result<Response, ApiError> {
     Ok(text("application/json", openapi::served(ctx.version)))
 }
 
-/// The fleet in one answer.
+/// Get a summary of the cluster's status.
 #[utoipa::path(get, path = "/v1/status", tag = "server", operation_id = "get_status", params(ReadQuery),
     responses((status = 200, body = ClusterStatus)))]
 pub(crate) async fn status(ctx: Ctx) -> Result<Response, ApiError> {

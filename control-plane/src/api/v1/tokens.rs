@@ -1,4 +1,4 @@
-//! Join tokens.
+//! Handlers for creating, listing and revoking join tokens.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ pub const TTL_MIN: Span = Span::secs(1);
 pub const TTL_MAX: Span = Span::secs(30 * 24 * 3600);
 pub const USES_MAX: u32 = 10_000;
 
-/// Make a join token. Its text is in this answer and nowhere else.
+/// Create a join token. The token appears only in this response.
 ///
-/// A repeated request makes another token: the text is never stored, so it cannot be given again.
+/// A repeated request creates another token, because the token is not stored and cannot be returned again.
 #[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", operation_id = "create_join_token", request_body = Option<JoinTokenRequest>,
     responses((status = 201, body = JoinTokenAnswer)))]
 pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -37,7 +37,7 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
         bytes => json::parse(bytes)?,
     };
     if request.role == Role::Server {
-        // It is handed the root key, which opens everything.
+        // A joining server receives the root key, which decrypts everything.
         ctx.allow(Permission::Admin, &Scope::Everything)?;
     }
     let ttl = request.ttl.unwrap_or(TTL_DEFAULT);
@@ -62,7 +62,7 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
     Ok(response)
 }
 
-/// The join tokens that still let somebody in, oldest first.
+/// List the join tokens that are still valid, oldest first.
 #[utoipa::path(get, path = "/v1/join-tokens", tag = "nodes", operation_id = "list_join_tokens", params(ListQuery),
     responses((status = 200, body = Page<LiveJoinToken>)))]
 pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
@@ -80,7 +80,7 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), shown)?)
 }
 
-/// Revoke a join token. Who has joined with it stays.
+/// Revoke a join token. Hosts that have already joined with it are not affected.
 #[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", operation_id = "revoke_join_token", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {

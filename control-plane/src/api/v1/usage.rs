@@ -1,4 +1,4 @@
-//! What nodes and copies use: over time, and for Prometheus.
+//! Resource usage of nodes and replicas: current values, history and Prometheus federation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,26 +22,26 @@ use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 use crate::federation::{self, Selector};
 
-/// Points of a series when no step is asked for.
+/// Number of points per series if no step is given.
 const POINTS_DEFAULT: u64 = 180;
-/// How far back it reaches when no start is asked for.
+/// Length of the time range if no start is given.
 const BACK_DEFAULT: Span = Span::secs(15 * 60);
-/// Agents measure every second.
+/// Agents sample once a second.
 const STEP_MIN: Span = Span::secs(1);
-/// Most selectors of one request.
+/// Maximum number of selectors per request.
 const SELECTORS_MAX: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct HistoryQuery {
-    /// Names with commas between: `cpu,memory_working`, which is the default.
+    /// Comma-separated metric names. Default: `cpu,memory_working`.
     pub metrics: Option<String>,
-    /// RFC 3339, or how long ago (`15m`, the default).
+    /// Start of the range: an RFC 3339 timestamp or a relative duration. Default: `15m`.
     pub from: Option<String>,
-    /// RFC 3339, or how long ago; default: now.
+    /// End of the range: an RFC 3339 timestamp or a relative duration. Default: now.
     pub to: Option<String>,
-    /// Time of one point, at least 1s; default: what gives 180 points.
+    /// Interval between points, at least 1s. By default, chosen to give 180 points.
     pub step: Option<Span>,
 }
 
@@ -85,7 +85,7 @@ impl HistoryQuery {
     }
 }
 
-/// What a node used, as its agent remembers it: some hours.
+/// Get a node's usage history. Its agent retains a few hours.
 #[utoipa::path(get, path = "/v1/nodes/{node}/metrics", tag = "nodes", operation_id = "node_metrics", params(HistoryQuery),
     responses((status = 200, body = MetricHistory)))]
 pub(crate) async fn node_metrics(ctx: Ctx) -> Result<Response, ApiError> {
@@ -95,7 +95,7 @@ pub(crate) async fn node_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     answer(ctx, state.index, node, None, query).await
 }
 
-/// What a copy used, as its node's agent remembers it: some hours, also after its end.
+/// Get a replica's usage history. Its node's agent retains a few hours, even after the replica has ended.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}/metrics", tag = "allocations",
     operation_id = "allocation_metrics", params(HistoryQuery), responses((status = 200, body = MetricHistory)))]
 pub(crate) async fn allocation_metrics(ctx: Ctx) -> Result<Response, ApiError> {
@@ -119,7 +119,7 @@ async fn answer(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, quer
     ctx.json(index, &MetricHistory { from, to, step, series: series.collect() })
 }
 
-/// What is listed.
+/// The kind of object to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Of {
@@ -128,14 +128,14 @@ pub(crate) enum Of {
     Nodes,
 }
 
-/// What they are ordered by, the most first.
+/// The value to sort by, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum By {
     #[default]
     Cpu,
     Memory,
-    /// How near they are to one of their limits.
+    /// Usage as a share of the nearest limit.
     Tight,
 }
 
@@ -149,23 +149,24 @@ pub(crate) struct UsageQuery {
     #[serde(default)]
     #[param(inline)]
     pub by: By,
-    /// Only copies of this project.
+    /// Only replicas of this project.
     pub project: Option<Name>,
-    /// Only copies of environments of this name.
+    /// Only replicas in environments with this name.
     pub environment: Option<Name>,
-    /// Only copies of workloads of this name.
+    /// Only replicas of workloads with this name.
     pub workload: Option<Name>,
-    /// Only this node (id or name), or copies on it.
+    /// Only this node (id or name), or the replicas on it.
     pub node: Option<String>,
-    /// How many: default 50, at most 1000.
+    /// Number of rows: 50 by default, at most 1000.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<usize>,
 }
 
-/// Most hosts named as missing.
+/// Maximum number of nodes listed as missing.
 const MISSING_MAX: usize = 100;
 
-/// What copies, or hosts, use now: those that use most first. Hosts whose figures no server has are named as missing.
+/// List the current usage of replicas or nodes, highest first. Nodes for which no server has metrics are listed as
+/// missing.
 #[utoipa::path(get, path = "/v1/usage", tag = "nodes", operation_id = "get_usage", params(UsageQuery),
     responses((status = 200, body = UsageList)))]
 pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
@@ -180,11 +181,12 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
     let only = query.node.as_deref().map(|node| nodes::find(&state, node)).transpose()?.map(|node| node.id);
     let now = ctx.store().env.clock.monotonic();
-    // What is tight is so for a while. Whoever waits for it, on an overview left open, say, keeps no agent busy.
+    // Closeness to a limit changes slowly. Polling for it, as an open overview page does, should not make agents report
+    // more often.
     let watch = query.by != By::Tight;
     let usages: BTreeMap<NodeId, NodeUsage> = ctx.shared.deps.agents.usages(watch).await.into_iter().collect();
     let (mut items, mut missing) = (Vec::new(), Vec::new());
-    // Who may not look at hosts knows of those that something of theirs is on.
+    // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
     for node in state.nodes.values().filter(|node| only.is_none_or(|only| only == node.id)) {
         let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.came) <= federation::FRESH);
@@ -211,14 +213,14 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &UsageList { items, total, cpu: Millicores(cpu), memory: Bytes(memory), missing, index: state.index })
 }
 
-/// How much of the limit it is nearest to is used, in thousandths.
+/// Returns the usage of the nearest limit, in thousandths.
 fn fullness(row: &UsageRow) -> u64 {
     let of = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
     let cpu = row.cpu.map_or(0, |cpu| of(cpu.0.into(), row.cpu_limit.0.into()));
     cpu.max(row.memory.map_or(0, |memory| of(memory.0, row.memory_limit.0)))
 }
 
-/// What a node, or the copies on it that are wanted, used when its agent last told. `now` is our monotonic clock.
+/// Returns the last reported usage of a node, or of the selected replicas on it. `now` is this server's monotonic time.
 pub(crate) fn rows(
     state: &State,
     node: NodeId,
@@ -265,15 +267,16 @@ impl UsageQuery {
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "documents the parameter; repeated ones are read from the query itself")]
 pub(crate) struct FederateQuery {
-    /// A selector of Prometheus; repeated, a series that one of them asks for is given.
+    /// A Prometheus series selector. If repeated, series that match any selector are returned.
     #[serde(rename = "match[]")]
     #[param(rename = "match[]")]
     pub selector: Vec<String>,
 }
 
-/// Newest figures of all nodes and of their copies, in Prometheus' text format. Any server has them all.
+/// Get the latest metrics of all nodes and their replicas, in the Prometheus text format. Every server can return all
+/// of them.
 ///
-/// `optimus_node_measured` is 0 for nodes whose figures no server has that answers.
+/// `optimus_node_measured` is 0 for nodes whose metrics no reachable server has.
 #[utoipa::path(get, path = "/federate", tag = "server", operation_id = "federate", params(FederateQuery),
     responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
 pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
@@ -291,7 +294,7 @@ pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
     if selectors.is_empty() {
         return Err(ApiError::bad_request("query: match[] is required").hint(r#"all of it: match[]={__name__=~"optimus_.*"}"#));
     }
-    // What this server knows: a scrape must not depend on a leader.
+    // Read local state, because a scrape must not depend on a leader.
     let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
     let usages = ctx.shared.deps.agents.usages(false).await;
     let now = ctx.store().env.clock.monotonic();

@@ -1,4 +1,4 @@
-//! Webhooks: other programs that are told of what happens.
+//! Handlers for webhooks, which deliver cluster events to other programs.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::api::problem::ApiError;
 use crate::outbound;
 use crate::webhooks::{self, Sender};
 
-/// What a filter may look at.
+/// Event fields that a webhook filter may use.
 const FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
 
 fn shown(name: &Name, row: &Row) -> Webhook {
@@ -43,12 +43,12 @@ fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
 
 async fn change(ctx: &Ctx, body: &[u8], change: WebhookChange) -> Result<Committed, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    // Nothing of an address is left where requests are told apart.
+    // Blind the body, so that the stored request fingerprint reveals nothing about the URL.
     let identity = Identity::of(ctx, &ctx.shared.deps.secrets.blind(body))?;
     idempotency::commit(ctx, identity, &query, |_| Ok(Command::Webhook(change))).await
 }
 
-/// The programs that are told of what happens, and whether they listen.
+/// List webhooks and their delivery status.
 #[utoipa::path(get, path = "/v1/webhooks", tag = "events", operation_id = "list_webhooks", params(ListQuery),
     responses((status = 200, body = Page<Webhook>)))]
 pub(crate) async fn list_webhooks(ctx: Ctx) -> Result<Response, ApiError> {
@@ -59,7 +59,7 @@ pub(crate) async fn list_webhooks(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(shown(name, row)))?)
 }
 
-/// One webhook, and whether it listens.
+/// Get a webhook and its delivery status.
 #[utoipa::path(get, path = "/v1/webhooks/{webhook}", tag = "events", operation_id = "get_webhook", params(ReadQuery),
     responses((status = 200, body = Webhook)))]
 pub(crate) async fn get_webhook(ctx: Ctx) -> Result<Response, ApiError> {
@@ -69,7 +69,7 @@ pub(crate) async fn get_webhook(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object(&state, &shown(&name, &*find(&state, &name)?))
 }
 
-/// Tell a program of what happens from now on, with a `POST` for every event it asks for.
+/// Add or update a webhook. Future events that match its filter are delivered by `POST`.
 #[utoipa::path(put, path = "/v1/webhooks/{webhook}", tag = "events", operation_id = "set_webhook", params(ChangeQuery),
     request_body = WebhookRequest, responses((status = 200, body = Webhook)))]
 pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -103,7 +103,7 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     committed.shown(&ctx, &shown(&name, &*find(&committed.state, &name)?))
 }
 
-/// Tell a program nothing any more.
+/// Remove a webhook.
 #[utoipa::path(delete, path = "/v1/webhooks/{webhook}", tag = "events", operation_id = "remove_webhook", params(ChangeQuery),
     responses((status = 200, body = RemoveAnswer)))]
 pub(crate) async fn remove_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
@@ -112,7 +112,7 @@ pub(crate) async fn remove_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     change(&ctx, &bytes, WebhookChange::Remove { name }).await?.removed(&ctx)
 }
 
-/// Send a webhook an event that did not happen, now, and say whether it was taken.
+/// Send a test event to a webhook and report whether it was accepted.
 #[utoipa::path(post, path = "/v1/webhooks/{webhook}:test", tag = "events", operation_id = "test_webhook",
     responses((status = 200, body = WebhookTested)))]
 pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {

@@ -1,4 +1,4 @@
-//! Looking at workloads.
+//! Handlers for listing and inspecting workloads.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use crate::api::watch;
 
 reads! {
     WorkloadsQuery pages {
-        /// Only this project.
+        /// Filter by project.
         pub project: Option<Name>,
-        /// Only environments of this name.
+        /// Filter by environment name.
         pub environment: Option<Name>,
-        /// Answer when something changed after this state index.
+        /// Respond once something has changed after this state index.
         pub index: Option<u64>,
-        /// How long to wait for it: default 30 s, at most 60 s.
+        /// Maximum time to wait for a change: 30 s by default, at most 60 s.
         pub wait: Option<Span>,
     }
 }
 
-/// The workloads, by project, environment and name.
+/// List workloads by project, environment and name.
 #[utoipa::path(get, path = "/v1/workloads", tag = "workloads", operation_id = "list_workloads", params(WorkloadsQuery),
     responses((status = 200, body = Page<Workload>)))]
 pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
@@ -47,7 +47,7 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
         if request.is_chosen_by(&Outline::FIELDS) {
             let glances = ctx.shared.streams.hub.glances(state);
             let rows = glances.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.sees(&row.key));
-            // As the key is written, made in one piece: it is made for every workload there is.
+            // Same text as the key's `Display`, but built with one allocation, because this runs for every workload.
             let key = |(row, _): &(&Arc<state::Workload>, Glance)| {
                 let WorkloadKey { project, environment, workload } = &row.key;
                 [project.as_str(), environment.as_str(), workload.as_str()].join("/")
@@ -63,14 +63,14 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     };
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
-        // The index is in the page and always grows: compare what is in it besides.
+        // The page includes the index, which always grows, so compare only its contents.
         let render = |state: &State| page(state)?.shown();
         state = watch::changed(&ctx, state, wait, |subject| query.matches_subject(subject), render).await?;
     }
     ctx.page(&page(&state)?)
 }
 
-/// What most lists are chosen and ordered by: fields of a [`Workload`] that cost little.
+/// The fields of a [`Workload`] that are cheap to compute. Most lists filter and sort only by these.
 #[derive(Serialize)]
 struct Outline<'a> {
     project: &'a Name,
@@ -86,7 +86,7 @@ struct Outline<'a> {
     deployment: Newest<'a>,
 }
 
-/// The newest deployment of a workload, looked up only where somebody asks for it.
+/// A workload's latest deployment, looked up only if it is serialized.
 struct Newest<'a>(&'a State, &'a state::Workload);
 
 impl Serialize for Newest<'_> {
@@ -142,8 +142,8 @@ impl WorkloadsQuery {
         self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
     }
 
-    /// The workloads that are asked for and may be seen, from after a key on. Whether they may is the same for all of an
-    /// environment: those of others are not looked at. The count is that of a first page.
+    /// Returns the visible workloads that match the query, starting after a key. Visibility is per environment, so
+    /// hidden environments are skipped without scanning them. The count is only valid for a first page.
     pub(crate) fn rows<'s>(
         &self,
         ctx: &Ctx,
@@ -160,7 +160,7 @@ impl WorkloadsQuery {
         }
     }
 
-    /// `shop/prod/web-0` is about something the filter lets through.
+    /// Returns whether an event subject such as `shop/prod/web-0` matches the query's filters.
     fn matches_subject(&self, subject: &str) -> bool {
         let mut parts = subject.split('/');
         let (Some(project), Some(environment), Some(_)) = (parts.next(), parts.next(), parts.next()) else { return false };
@@ -176,7 +176,7 @@ pub(crate) fn parse_key(text: &str) -> Result<WorkloadKey, ApiError> {
     }
 }
 
-/// The row of a workload, or 404.
+/// Returns a workload's row, or 404.
 pub(crate) fn row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
     state.workloads.get(key).ok_or_else(|| {
         ApiError::not_found(format!("there is no workload {key}"))
@@ -184,7 +184,7 @@ pub(crate) fn row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<sta
     })
 }
 
-/// The workload that the path names, or gives the id of.
+/// Resolves the workload in the path, given by name or id.
 fn named(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
     let key = ctx.workload_key();
     if key.as_ref().is_ok_and(|key| state.workload(key).is_some()) {
@@ -196,7 +196,8 @@ fn named(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
     found.map(|row| row.key.clone()).ok_or_else(|| ApiError::not_found(format!("there is no workload {id} in {project}/{environment}")))
 }
 
-/// One workload, by name or id. With `index` or If-None-Match, and `wait`: as soon as it or its copies changed.
+/// Get a workload by name or id. To wait for a change in it or its replicas, pass `wait` with `index` or
+/// `If-None-Match`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads",
     operation_id = "get_workload", params(WatchQuery), responses((status = 200, body = Workload)))]
 pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
@@ -212,7 +213,7 @@ pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.object_of(&state, Some(&Row::Workload(key.clone())), &show(&state)?)
 }
 
-/// Why a workload is as it is.
+/// Explain a workload's current state.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:explain", tag = "workloads",
     operation_id = "explain_workload", params(ReadQuery), responses((status = 200, body = Explanation)))]
 pub(crate) async fn explain_workload(ctx: Ctx) -> Result<Response, ApiError> {

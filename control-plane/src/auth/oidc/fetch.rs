@@ -1,4 +1,4 @@
-//! Asking an identity provider over HTTPS: bounded in time and size, without redirects.
+//! HTTPS requests to an identity provider, with time and size limits and no redirects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use serde::de::DeserializeOwned;
 use super::word::Key;
 use crate::outbound::{self, Guarded};
 
-/// Longest wait for one answer.
+/// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest answer read.
+/// Maximum size of a response.
 const ANSWER_MAX: usize = 512 << 10;
 
-/// What a provider says of itself (OpenID Connect Discovery).
+/// A provider's metadata (OpenID Connect Discovery).
 #[derive(Debug, Clone, Deserialize)]
 pub struct Discovered {
     pub issuer: String,
-    /// Those that only vouch for programs have no log-in, and nothing to give for a code.
+    /// Providers that only issue tokens to programs have no authorization or token endpoint.
     #[serde(default)]
     pub authorization_endpoint: String,
     #[serde(default)]
@@ -29,15 +29,15 @@ pub struct Discovered {
     pub jwks_uri: String,
     #[serde(default)]
     pub userinfo_endpoint: Option<String>,
-    /// Unset: `client_secret_basic`.
+    /// Defaults to `client_secret_basic`.
     #[serde(default)]
     pub token_endpoint_auth_methods_supported: Option<Vec<String>>,
-    /// Whoever comes back from it says so (RFC 9207).
+    /// Whether the provider's redirects include the `iss` parameter (RFC 9207).
     #[serde(default, rename = "authorization_response_iss_parameter_supported")]
     pub says_who: bool,
 }
 
-/// What it gives for a code.
+/// The token endpoint's response to an authorization code.
 #[derive(Deserialize)]
 pub struct Given {
     pub id_token: String,
@@ -45,7 +45,7 @@ pub struct Given {
     pub access_token: Option<String>,
 }
 
-/// Its word that it will not (RFC 6749).
+/// OAuth 2.0 error response (RFC 6749, section 5.2).
 #[derive(Deserialize)]
 struct Refused {
     error: String,
@@ -53,12 +53,12 @@ struct Refused {
     error_description: Option<String>,
 }
 
-/// Why there is no answer to work with.
+/// The reason a request to a provider failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// Nobody answered, or not as a provider does.
+    /// The provider was unreachable or sent an invalid response.
     Away(String),
-    /// It said no.
+    /// The provider returned an OAuth error.
     Refused(String),
 }
 
@@ -76,7 +76,7 @@ pub fn client(ca_pem: Option<&str>) -> Result<Client, Failure> {
     builder.build().map_err(|error| Failure::Away(cause(&error)))
 }
 
-/// The certificates of a PEM text, at least one.
+/// Parses a PEM bundle, which must contain at least one certificate.
 pub fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
     let found = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| cause(&error))?;
     if found.is_empty() { Err("there is no certificate in it".into()) } else { Ok(found) }
@@ -86,7 +86,7 @@ pub async fn discover(client: &Client, issuer: &str) -> Result<Discovered, Failu
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let found: Discovered = ask(client.get(url)).await?;
     if found.issuer != issuer {
-        // Else it could vouch in another's name.
+        // Otherwise the provider could impersonate another issuer.
         return Err(Failure::Away(format!("it calls itself `{}`, not `{issuer}`", found.issuer.chars().take(200).collect::<String>())));
     }
     Ok(found)
@@ -98,16 +98,16 @@ pub async fn keys(client: &Client, found: &Discovered) -> Result<Vec<Key>, Failu
         keys: Vec<serde_json::Value>,
     }
     let set: Set = ask(client.get(&found.jwks_uri)).await?;
-    // Keys of kinds we do not know stand beside those we do.
+    // Skip keys of unknown types, which may appear next to supported ones.
     Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
 }
 
-/// Sends a request and reads its JSON.
+/// Sends a request and parses the JSON response.
 pub async fn ask<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Failure> {
     let away = |error: reqwest::Error| Failure::Away(cause(&error));
     let (client, request) = request.header(ACCEPT, "application/json").build_split();
     let request = request.map_err(away)?;
-    // What a provider says of itself is no way to this host's cloud.
+    // SSRF protection: URLs from the discovery document must not reach this host's cloud metadata service.
     outbound::checked(request.url().as_str(), true).map_err(Failure::Away)?;
     let mut response = client.execute(request).await.map_err(away)?;
     let status = response.status();
@@ -130,7 +130,7 @@ pub async fn ask<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Fail
     }
 }
 
-/// The cause at the bottom, which says more than the layers above it.
+/// Returns the innermost error's message, which is more specific than its wrappers.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

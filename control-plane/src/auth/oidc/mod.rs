@@ -1,12 +1,13 @@
-//! Logging in with an identity provider: OpenID Connect, the code flow with PKCE.
+//! Single sign-on with OpenID Connect, using the authorization code flow with PKCE.
 //!
 //! ```text
-//! page ── begin ──▶ server: address of the provider's log-in; a cookie that only this browser has
-//! browser ────────▶ provider: who are you? ──▶ back to /login?code=…&state=…
-//! page ── code, state, cookie ──▶ server ── code, verifier, secret ──▶ provider: ID token ──▶ checked (word) ──▶ session
+//! page ── begin ──▶ server: returns the provider's login URL, and sets a cookie for this browser
+//! browser ────────▶ provider: authenticates the user ──▶ redirects to /login?code=…&state=…
+//! page ── code, state, cookie ──▶ server ── code, verifier, secret ──▶ provider: ID token ──▶ verified ──▶ session
 //! ```
-//! Nothing of a log-in under way is stored: state, nonce and verifier are made from the cookie's seed with a key that every
-//! server has, so any of them may finish what another began, and the browser cannot make them itself.
+//! A pending login is not stored. State, nonce and verifier are derived from the cookie's seed with a key that all
+//! servers share. Any server can therefore finish a login that another started, and the browser cannot derive these
+//! values itself.
 
 mod fetch;
 pub mod word;
@@ -34,19 +35,19 @@ use word::{BadWord, Claims, Expected, Key};
 
 pub use fetch::certificates;
 
-/// How long somebody may take to log in there.
+/// Time limit for completing a login at the provider.
 pub const BEGUN_TTL: Span = Span::secs(10 * 60);
-/// Holds the seed of a log-in under way.
+/// Name of the cookie that holds the seed of a pending login.
 pub const COOKIE_NAME: &str = "__Host-optimus-login";
-/// What a provider says of itself is asked for again after this.
+/// Time for which a provider's discovery document and keys are cached.
 const KNOWN_FOR: Duration = Duration::from_secs(3600);
-/// Its keys are read again for a token with an unknown one, but not more often than this.
+/// Minimum interval between refetches of a provider's keys, which a token with an unknown key triggers.
 const KEYS_EVERY: Duration = Duration::from_secs(30);
-/// Log-ins that wait for providers at once. More are told to come again.
+/// Maximum number of concurrent requests to providers. Further logins are asked to retry.
 const ASKED_MAX: usize = 32;
 const SEED_BYTES: usize = 32;
 
-/// Why a log-in with a provider did not come about.
+/// The reason a login with an identity provider failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderError {
     #[error("there is no identity provider {0}")]
@@ -74,15 +75,15 @@ impl From<Failure> for ProviderError {
     }
 }
 
-/// A log-in that was begun.
+/// A login that has been started.
 pub struct Begun {
-    /// Where the browser goes.
+    /// The provider URL to redirect the browser to.
     pub url: String,
-    /// Value of the cookie that brings it back.
+    /// Value of the cookie that the browser must return with.
     pub cookie: String,
 }
 
-/// Whom a provider vouches for.
+/// A user identity asserted by a provider.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vouched {
     pub issuer: String,
@@ -91,27 +92,28 @@ pub struct Vouched {
     pub groups: BTreeSet<String>,
 }
 
-/// What a browser brings back.
+/// The parameters that the browser brings back from the provider.
 pub struct Returned<'a> {
     pub code: &'a str,
     pub state: &'a str,
-    /// Who says so, if it does (RFC 9207).
+    /// The `iss` parameter, if the provider sent one (RFC 9207).
     pub issuer: Option<&'a str>,
 }
 
-/// What was found out about a provider.
+/// A provider's cached discovery document and keys.
 #[derive(Clone)]
 struct Known {
-    /// As of this setting of it.
+    /// The provider configuration that this entry was fetched for.
     of: Arc<Provider>,
     client: reqwest::Client,
     says: Arc<Discovered>,
     keys: Arc<Vec<Key>>,
     asked_at: Duration,
-    /// When the keys were read again for a token with an unknown one.
+    /// Time of the last key refetch caused by an unknown key.
     keys_at: Option<Duration>,
 }
 
+/// OIDC client for all configured providers, with a cache and a circuit breaker for each.
 pub struct Providers {
     known: Mutex<BTreeMap<Name, Known>>,
     breakers: Mutex<BTreeMap<Name, Breaker>>,
@@ -124,7 +126,8 @@ impl Default for Providers {
     }
 }
 
-/// A provider that is being asked. Dropped before its answer has come, as when a browser goes away, the next one may ask at once.
+/// Records a provider request's outcome in its circuit breaker on drop. If dropped before the response, as when the
+/// browser disconnects, the next request may proceed immediately.
 struct Asking<'a> {
     breakers: &'a Mutex<BTreeMap<Name, Breaker>>,
     name: &'a Name,
@@ -146,12 +149,12 @@ impl Drop for Asking<'_> {
     }
 }
 
-/// Base64url as tokens have it.
+/// Decodes unpadded base64url, as used in tokens.
 fn decoded(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text).ok()
 }
 
-/// What belongs to one log-in, all made from its seed.
+/// The secrets of one login, all derived from its seed.
 struct Flow {
     state: String,
     nonce: String,
@@ -165,14 +168,14 @@ impl Flow {
     }
 }
 
-/// `provider.expiry.seed.proof`
+/// Builds the login cookie: `provider.expiry.seed.proof`.
 fn cookie(tokens: &dyn TokenBox, name: &Name, until: Timestamp, seed: &[u8]) -> String {
     let said = format!("{name}.{}.{}", until.0, URL_SAFE_NO_PAD.encode(seed));
     let proof = tokens.derive("cookie", said.as_bytes());
     format!("{said}.{}", URL_SAFE_NO_PAD.encode(proof))
 }
 
-/// The provider and the log-in that a cookie of ours is about.
+/// Verifies a login cookie and returns its provider and login secrets.
 fn begun(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<(Name, Flow)> {
     let (said, proof) = cookie.rsplit_once('.')?;
     if !bool::from(decoded(proof)?.ct_eq(&tokens.derive("cookie", said.as_bytes()))) {
@@ -185,10 +188,10 @@ fn begun(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<(Name, F
 }
 
 impl Providers {
-    /// Begins a log-in that comes back to `page`.
+    /// Starts a login that redirects back to `redirect_uri`.
     ///
     /// # Errors
-    /// When the provider cannot be asked where.
+    /// Fails if the provider's login URL cannot be discovered.
     pub async fn begin(
         &self,
         tokens: &dyn TokenBox,
@@ -218,21 +221,21 @@ impl Providers {
         Ok(Begun { url: url.into(), cookie: cookie(tokens, name, env.clock.now() + BEGUN_TTL, &seed) })
     }
 
-    /// The provider whose log-in a browser comes back from.
+    /// Returns the name of the provider that a browser is returning from.
     ///
     /// # Errors
-    /// [`ProviderError::NotBegun`] for one that was not begun there.
+    /// [`ProviderError::NotStarted`] if the login was not started in this browser.
     pub fn returned(tokens: &dyn TokenBox, headers: &HeaderMap, state: &str, now: Timestamp) -> Result<Name, ProviderError> {
         let found = super::session::cookie_named(COOKIE_NAME, headers).and_then(|cookie| begun(tokens, cookie, now));
-        // Another page cannot have begun it for this browser, to log it in as somebody else.
+        // The state check prevents login CSRF, in which another page logs this browser in as a different user.
         let (name, _) = found.filter(|(_, flow)| flow.state.as_bytes().ct_eq(state.as_bytes()).into()).ok_or(ProviderError::NotBegun)?;
         Ok(name)
     }
 
-    /// Who it is, by the provider's word.
+    /// Completes a login: redeems the code, verifies the ID token and returns the user's identity.
     ///
     /// # Errors
-    /// [`ProviderError`] says what is missing, for whoever has set the provider up.
+    /// [`ProviderError`] describes the problem for the administrator who configured the provider.
     pub async fn finish(
         &self,
         tokens: &dyn TokenBox,
@@ -259,17 +262,17 @@ impl Providers {
         vouched(of, &claims)
     }
 
-    /// Lets in a program by the provider's word.
+    /// Verifies a program's identity token and its required claims.
     ///
     /// # Errors
-    /// [`ProviderError`], also for a token that was made for somebody else.
+    /// [`ProviderError`] if the token is invalid, including one issued for another audience.
     pub async fn program(&self, (name, of): (&Name, &Arc<Provider>), token: &str, clock: &dyn Clock) -> Result<(), ProviderError> {
         let known = self.known(name, of, clock).await?;
         let claims = self.verified(name, &known, token, None, clock).await?;
         says_all(of, &claims)
     }
 
-    /// What a token of the provider says, also if it has changed its keys meanwhile.
+    /// Verifies a token and returns its claims, refetching the keys if the provider has rotated them.
     async fn verified(
         &self,
         name: &Name,
@@ -288,7 +291,7 @@ impl Providers {
         }
     }
 
-    /// What is known of a provider, asked of it if need be.
+    /// Returns a provider's discovery document and keys, fetching them if they are not cached.
     async fn known(&self, name: &Name, of: &Arc<Provider>, clock: &dyn Clock) -> Result<Known, ProviderError> {
         let held = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock.monotonic();
@@ -316,7 +319,7 @@ impl Providers {
         Ok(known)
     }
 
-    /// The provider's keys as they are now, if it is not too soon to ask again.
+    /// Refetches a provider's keys, unless the last refetch was too recent.
     async fn fresh_keys(&self, name: &Name, known: &Known, clock: &dyn Clock) -> Result<Arc<Vec<Key>>, ProviderError> {
         let now = clock.monotonic();
         if known.keys_at.is_some_and(|at| now.saturating_sub(at) < KEYS_EVERY) {
@@ -328,14 +331,14 @@ impl Providers {
         Ok(keys)
     }
 
-    /// Providers that are no longer there are forgotten.
+    /// Drops the cached data of providers that have been removed.
     pub fn keep(&self, there: impl Fn(&Name) -> bool) {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| there(name));
         self.breakers.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| there(name));
     }
 }
 
-/// Gives the provider its code back for what it says of whoever has logged in.
+/// Exchanges an authorization code for tokens.
 async fn redeem(known: &Known, secret: Option<SecretValue>, page: &str, code: &str, verifier: &str) -> Result<Given, Failure> {
     let client_id = known.of.client_id.as_str();
     let mut form = vec![("grant_type", "authorization_code"), ("code", code), ("redirect_uri", page), ("code_verifier", verifier)];
@@ -344,7 +347,7 @@ async fn redeem(known: &Known, secret: Option<SecretValue>, page: &str, code: &s
     let basic = methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"));
     match &secret {
         Some(secret) if basic => {
-            // Both parts are encoded as in a form before they are put together (RFC 6749, 2.3.1).
+            // Both parts are form-encoded before they are joined (RFC 6749, section 2.3.1).
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             let pair = zeroize::Zeroizing::new(format!("{}:{}", encoded(client_id), encoded(secret.reveal())));
             request = request.header(http::header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair.as_bytes())));
@@ -356,7 +359,8 @@ async fn redeem(known: &Known, secret: Option<SecretValue>, page: &str, code: &s
     fetch::ask(request.header(http::header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(body)).await
 }
 
-/// Many providers tell names and groups only there. What the token says counts more.
+/// Adds claims from the userinfo endpoint, where many providers report names and groups. The ID token's claims take
+/// precedence.
 async fn add_userinfo(known: &Known, given: &Given, claims: &mut Claims) -> Result<(), ProviderError> {
     let of = &known.of;
     let mut wanted = [&of.name_claim, &of.groups_claim].into_iter().chain(of.require.keys());
@@ -374,7 +378,7 @@ async fn add_userinfo(known: &Known, given: &Given, claims: &mut Claims) -> Resu
     Ok(())
 }
 
-/// Whether everything is said that lets somebody in.
+/// Checks that all of the provider's required claims are present.
 fn says_all(of: &Provider, claims: &Claims) -> Result<(), ProviderError> {
     match of.require.iter().find(|(name, value)| !word::says(claims, name, value)) {
         Some((name, value)) => Err(ProviderError::NotLetIn(format!("`{name}` is not `{value}`"))),
@@ -382,7 +386,7 @@ fn says_all(of: &Provider, claims: &Claims) -> Result<(), ProviderError> {
     }
 }
 
-/// Whom the claims are about, as far as this provider's word counts.
+/// Builds the user's identity from the claims, according to the provider's configuration.
 fn vouched(of: &Provider, claims: &Claims) -> Result<Vouched, ProviderError> {
     says_all(of, claims)?;
     let said = word::claim(claims, &of.name_claim).and_then(Value::as_str);

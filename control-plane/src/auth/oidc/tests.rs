@@ -1,3 +1,5 @@
+//! Tests for the OIDC login flow and claim mapping.
+
 #![allow(clippy::unwrap_used)]
 
 use futures_util::FutureExt as _;
@@ -72,7 +74,7 @@ fn provider() -> Provider {
     }
 }
 
-/// Stands still, so long after its start.
+/// A clock frozen at the given monotonic time.
 struct Still(Duration);
 impl Clock for Still {
     fn now(&self) -> Timestamp {
@@ -89,7 +91,7 @@ impl Clock for Still {
 #[tokio::test]
 async fn a_log_in_that_is_given_up_shuts_out_nobody_after_it() {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // Takes connections, and says nothing.
+    // Accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (ca, _) = Ca::create(ClusterId(uuid::Uuid::from_u128(1)), &HostEnv::new()).unwrap();
     let issuer = format!("https://{}", silent.local_addr().unwrap());

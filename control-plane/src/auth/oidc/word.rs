@@ -1,7 +1,7 @@
-//! What an identity provider says of somebody: an ID token, checked.
+//! Verifies OpenID Connect ID tokens.
 //!
-//! Pure: the keys, the time and what is expected are arguments. The algorithm belongs to the key, which is found among those
-//! the provider publishes, so no token talks its way in with another.
+//! The functions are pure: keys, time and expected values are arguments. The algorithm must match a key that the
+//! provider publishes, which prevents algorithm confusion attacks.
 
 use optimus_common::{Span, Timestamp};
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
@@ -10,16 +10,16 @@ use serde_json::{Map, Value};
 
 use super::decoded;
 
-/// How far a provider's clock may be off.
+/// Tolerated clock skew of a provider.
 pub const SKEW: Span = Span::secs(60);
-/// An ID token older than this was not made for the log-in at hand.
+/// Maximum age of an ID token. An older one was not issued for the current login.
 pub const AGE_MAX: Span = Span::secs(10 * 60);
-/// Longest token read. Some providers put hundreds of groups into it.
+/// Maximum length of a token. Some providers include hundreds of groups.
 const TOKEN_MAX: usize = 64 << 10;
 
 pub type Claims = Map<String, Value>;
 
-/// A public key (RFC 7517).
+/// A public JSON Web Key (RFC 7517).
 #[derive(Debug, Clone, Deserialize)]
 pub struct Key {
     kty: String,
@@ -46,29 +46,29 @@ struct Header {
     alg: String,
     #[serde(default)]
     kid: Option<String>,
-    /// What must be understood. Nothing of the kind is.
+    /// Critical extensions. None are supported, so a token that has any is rejected.
     #[serde(default)]
     crit: Option<Value>,
 }
 
-/// What a token must be.
+/// The values that a token's claims must match.
 #[derive(Debug, Clone, Copy)]
 pub struct Expected<'a> {
     pub issuer: &'a str,
     pub client: &'a str,
-    /// Made for this log-in, so that no other token will do. A program's token has none, and is good as long as it says.
+    /// Binds the token to this login. A program's token has no nonce and is valid until it expires.
     pub nonce: Option<&'a str>,
     pub now: Timestamp,
 }
 
-/// Why a token is not taken.
+/// The reason an ID token was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadWord {
     #[error("it is not a signed token")]
     Shape,
     #[error("it is signed with `{0}`; RS256, PS256, ES256 and EdDSA are taken")]
     Algorithm(String),
-    /// A provider that has changed its keys since they were read.
+    /// The provider may have rotated its keys since they were fetched.
     #[error("its key is not one that the provider publishes")]
     UnknownKey,
     #[error("its signature is wrong")]
@@ -77,10 +77,10 @@ pub enum BadWord {
     Claim(&'static str),
 }
 
-/// What the token says, if it is good.
+/// Verifies a token and returns its claims.
 ///
 /// # Errors
-/// [`BadWord`]; nothing of a token that failed is used.
+/// [`IdTokenError`]. No claim of a rejected token is used.
 pub fn verify(token: &str, keys: &[Key], expected: Expected<'_>) -> Result<Claims, BadWord> {
     let (signed, signature) = token.rsplit_once('.').filter(|_| token.len() <= TOKEN_MAX).ok_or(BadWord::Shape)?;
     let (header, claims) = signed.split_once('.').ok_or(BadWord::Shape)?;
@@ -114,7 +114,7 @@ fn check(claims: &Claims, expected: Expected<'_>) -> Result<(), BadWord> {
     let (now, skew, age_max) = (expected.now.0 as f64 / 1000.0, SKEW.0 as f64 / 1000.0, AGE_MAX.0 as f64 / 1000.0);
     let audience = match claims.get("aud") {
         Some(Value::String(one)) => one == expected.client,
-        // Of several the token must say that we are the one it was made for.
+        // With several audiences, `azp` must name this client.
         Some(Value::Array(all)) => {
             all.iter().any(|one| one.as_str() == Some(expected.client)) && (all.len() == 1 || text("azp") == Some(expected.client))
         }
@@ -153,7 +153,7 @@ impl Key {
         let by = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
             UnparsedPublicKey::new(algorithm, key).verify(message, signed).is_ok()
         };
-        // Numbers are written without leading zeros.
+        // ring requires integers without leading zeros.
         let rsa = |parameters| {
             let trimmed = |part: Vec<u8>| part.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
             let key = RsaPublicKeyComponents { n: trimmed(part(&self.n)), e: trimmed(part(&self.e)) };
@@ -169,7 +169,7 @@ impl Key {
     }
 }
 
-/// A claim by its name, or by a path with dots (`realm_access.roles`). Names may hold dots themselves.
+/// Looks up a claim by name, or by a dotted path (`realm_access.roles`). Names may themselves contain dots.
 pub fn claim<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
     claims.get(name).or_else(|| {
         let mut path = name.split('.');
@@ -178,7 +178,7 @@ pub fn claim<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
     })
 }
 
-/// Whether a claim says `wanted`, alone or among others.
+/// Returns whether a claim equals `wanted`, or is a list that contains it.
 pub fn says(claims: &Claims, name: &str, wanted: &str) -> bool {
     match claim(claims, name) {
         Some(Value::String(text)) => text == wanted,
@@ -211,7 +211,7 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    /// A provider that signs with Ed25519.
+    /// Returns the key pair and JWK of a provider that signs with Ed25519.
     fn provider() -> (Ed25519KeyPair, Key) {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
         let x = b64(pair.public_key());
@@ -249,12 +249,12 @@ mod tests {
         assert_eq!(refused(Expected { client: "another", ..EXPECTED }), BadWord::Claim("aud"));
         assert_eq!(refused(Expected { now: NOW + Span::secs(361), ..EXPECTED }), BadWord::Claim("exp"));
         assert_eq!(refused(Expected { now: Timestamp(NOW.0 - 61_000), ..EXPECTED }), BadWord::Claim("iat"));
-        // A clock that is a little off does not matter.
+        // A small clock skew is tolerated.
         for now in [NOW + Span::secs(359), Timestamp(NOW.0 - 59_000)] {
             assert!(verify(&good, &keys, Expected { now, ..EXPECTED }).is_ok());
         }
         assert_eq!(verify(&good, &[], EXPECTED), Err(BadWord::UnknownKey));
-        // A program's: however old, until it ends.
+        // A program's token is accepted at any age until it expires.
         let old = token(&pair, &header(), &with(claims(), "iat", json!(NOW.0 / 1000 - 3600)));
         assert!(verify(&old, &keys, Expected { nonce: None, ..EXPECTED }).is_ok());
         assert_eq!(verify(&old, &keys, Expected { nonce: None, now: NOW + Span::secs(361), ..EXPECTED }), Err(BadWord::Claim("exp")));
@@ -288,7 +288,7 @@ mod tests {
         let (pair, key1) = provider();
         let public = pair.public_key().as_ref().to_vec();
         let secret = b64(&public);
-        // The public key as a shared secret, as it would be if the token chose the algorithm.
+        // Use the public key as an HMAC secret, as would happen if the token could choose the algorithm.
         let shared = key(json!({"kty": "oct", "kid": "k1", "k": secret}));
         let keys = [key1.clone(), shared];
         for change in [json!("none"), json!("HS256"), json!("eddsa"), json!("RS512")] {
@@ -317,7 +317,7 @@ mod tests {
         for garbage in ["", ".", "..", "a.b.c", &"x".repeat(TOKEN_MAX + 1)] {
             assert_eq!(verify(garbage, &keys, EXPECTED), Err(BadWord::Shape));
         }
-        // A key that is for something else.
+        // An encryption key must not verify signatures.
         let encrypts = Key { usage: Some("enc".into()), ..key1 };
         assert_eq!(verify(&good, &[encrypts], EXPECTED), Err(BadWord::UnknownKey));
     }
@@ -334,7 +334,7 @@ mod tests {
         assert!(verify(&format!("{signed}.{}", b64(signature)), &keys, EXPECTED).is_ok());
     }
 
-    /// Made with openssl by a key that is gone: ring makes none.
+    /// The fixtures were made with openssl and a discarded key, because ring cannot generate RSA keys.
     #[test]
     fn rsa_is_read_too() {
         let n = "tvVTs8bFQKWqrk5xkmJlA8Q4O-zU0VPHdLvPwVKuKv2iOfEcCCPqujZQ6rQ1qsZYY7lxrG6M0TBH8h_QMeJ7COT-Sz7peINSO8FpUmmbMdCqh7KSVQzK6JCUgxxMIG1WHvx3v-eYkOlXMtoVw2rV9lwhzS9HYT_6Mpo1snsfhN6c7x7qFfmpa7ntkL1uTEcMETvvENuT_oRzj9mZXpleYQyBU6O5IYlt5-JFJ4cRTsu4jmDb66CdAfCrDkjYdnqI8I-lBPC19z2_Bhmn8iE78o0aDvLBAlbkdjSVyHflzRP_3P9isaxsoWhF01S6TzByBH3qaHOkOWMqM4Mar531jw";
