@@ -1,9 +1,9 @@
-//! Backups of this node's volumes and directories, and putting them back.
+//! Backs up and restores this node's volumes and host directories.
 //!
-//! The engine that reads and writes repositories is a process of its own (the `optimus` binary with a hidden verb), in a
-//! control group of its own; here it is told where things are. An order is known by its id: whoever asks for it again is
-//! told how it is going. Restored data never takes the place of other data file by file: it is written beside it, checked,
-//! and then both change places at once.
+//! The engine that reads and writes repositories runs as a separate process (the `optimus` binary with a hidden
+//! command) in its own cgroup. This module resolves paths and destinations for it. Requests are idempotent by ID:
+//! repeating one returns its progress. Restored data never replaces existing data file by file. It is written to a
+//! staging directory, verified, and then swapped in atomically.
 
 mod after;
 mod directories;
@@ -48,20 +48,21 @@ pub use directories::Allowed;
 pub use drill::Copy;
 pub use follow::Followed;
 
-/// Longest command before or after a backup.
+/// Timeout of a pre- or post-backup hook.
 const COMMAND_MAX: Duration = Duration::from_secs(600);
-/// Orders whose end is remembered.
+/// Number of requests whose results are remembered.
 const KEPT: usize = 200;
-/// Ways into the repositories kept here that are open at once: three for each run of another node, and one for each database there that
-/// is being changed.
+/// Maximum concurrent connections to the repositories hosted here. Another node uses three per backup run, and one per
+/// database that is being written to.
 const SERVING_MAX: usize = 100;
 
+/// Runs the backup, restore and WAL operations of this node.
 pub struct Backups {
     /// Holds `PROJECT/ENV/VOLUME`.
     volumes_dir: PathBuf,
-    /// For repositories of policies that name no other place.
+    /// Holds the repositories of policies that name no destination.
     own_dir: PathBuf,
-    /// For those of other nodes.
+    /// Holds the repositories hosted for other nodes.
     kept_dir: PathBuf,
     data_dir: PathBuf,
     directories: Allowed,
@@ -69,10 +70,10 @@ pub struct Backups {
     orders: Mutex<BTreeMap<RunId, Known>>,
     link: watch::Sender<Option<ServerLink>>,
     serving: Semaphore,
-    /// Logs of databases that are brought elsewhere, by workload and place.
+    /// WAL shipping tasks, by workload and destination.
     shipped: Mutex<BTreeMap<(WorkloadKey, String), log::Shipped>>,
     followed: Mutex<BTreeMap<WorkloadKey, follow::Databases>>,
-    /// Commands after backups during which an agent died.
+    /// Post-backup hooks that a previous agent did not get to run.
     owed: after::Owed,
 }
 
@@ -80,7 +81,7 @@ fn failed(kind: FailureKind, message: impl Into<String>) -> Line {
     Line::Failed(Failure::new(kind, message))
 }
 
-/// Who wants a piece of work: he hears how it is going, and may call it off.
+/// Connects an operation to its requester: carries progress events and cancellation.
 struct Asker {
     tell: watch::Sender<Line>,
     called_off: CancellationToken,
@@ -93,7 +94,7 @@ impl Asker {
     }
 }
 
-/// An order that was begun, perhaps long ago.
+/// A request that is running or has finished.
 struct Known {
     told: watch::Receiver<Line>,
     called_off: CancellationToken,
@@ -103,7 +104,7 @@ fn cancelled() -> Failure {
     Failure::new(FailureKind::Cancelled, "cancelled")
 }
 
-/// What was asked for, besides the order: the workload as it is on this node.
+/// Context of a request: the workload's runs on this node, and the requester.
 struct Here<'a> {
     runs: &'a [Arc<dyn Run>],
     asker: &'a Asker,
@@ -116,7 +117,7 @@ async fn blocking<T: Send + 'static>(place: &Staging, work: fn(&Staging) -> io::
 
 impl Backups {
     pub fn new(data_dir: &Path, volumes_dir: &Path, cgroup_owner: &str, directories: Allowed) -> Arc<Self> {
-        // Without any the driver has said so.
+        // The driver has already warned if there are no cgroups.
         let cgroups = CgroupRoot::open(cgroup_owner).ok();
         if let Some(root) = &cgroups {
             root.thaw();
@@ -140,12 +141,13 @@ impl Backups {
         })
     }
 
-    /// There is another connection to the servers, or none.
+    /// Sets or clears the connection to the servers.
     pub fn connected(&self, link: Option<ServerLink>) {
         self.link.send_replace(link);
     }
 
-    /// Begins an order, or finds it by its id. `runs` are those of the workload here, `copy` is one of it that may have ended.
+    /// Starts a request, or finds it by its ID, and returns its events. `runs` are the workload's runs on this node.
+    /// `drill_target` is one of its allocations, which may have ended.
     pub fn begin(self: &Arc<Self>, order: Order, runs: Vec<Arc<dyn Run>>, copy: Option<Copy>, ctx: &Arc<Context>) -> watch::Receiver<Line> {
         let mut orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = orders.get(&order.id) {
@@ -154,12 +156,12 @@ impl Backups {
             }
             return known.told.clone();
         }
-        // Of a restore, an earlier agent may have put all in its place, or left some of it.
+        // A cancelled restore still runs: a previous agent may have completed it, or left part of it behind.
         if order.called_off && !matches!(order.task, Errand::Restore { .. }) {
             return watch::channel(Line::Failed(cancelled())).1;
         }
         while orders.len() >= KEPT {
-            // Ids are ordered by creation, or nearly so.
+            // IDs are roughly ordered by creation time.
             let over = orders.iter().find(|(_, known)| !matches!(*known.told.borrow(), Line::Progress(_))).map(|(id, _)| *id);
             let Some(over) = over else { break };
             orders.remove(&over);
@@ -174,7 +176,7 @@ impl Backups {
         ctx.spawn("backup", async move {
             let last = tokio::select! {
                 last = this.work(&order, runs, copy, &shared, &asker) => last,
-                // The worker ends with its standard input; whoever wanted it asks the next agent.
+                // The worker exits when its stdin closes. The requester retries with the next agent.
                 () = detach.cancelled() => return,
                 () = leave.cancelled() => return,
             };
@@ -215,12 +217,12 @@ impl Backups {
         self.ask(Job { repository, task }, asker).await
     }
 
-    /// The volumes of an environment.
+    /// Returns the directory that holds an environment's volumes.
     fn volumes(&self, key: &WorkloadKey, environment: Option<&Name>) -> PathBuf {
         self.volumes_dir.join(key.project.as_str()).join(environment.unwrap_or(&key.environment).as_str())
     }
 
-    /// Where directories of the host are that a backup holds, by their names in it. The error is for people.
+    /// Resolves host directories to real paths, keyed by their names in the backup. The error is human-readable.
     fn directories(&self, order: &Order, named: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
         let find = |path: &String| {
             let at = directories::find(&self.directories, &self.data_dir, &order.workload, path)?;
@@ -291,7 +293,7 @@ impl Backups {
             _ => false,
         };
         if has_missed_one {
-            // What was made of it goes with the next backup, as that of any run that failed.
+            // The next backup removes the snapshot, as for any failed run.
             outcome = failed(FailureKind::Incomplete, "a copy of it started just when all were to stand still, and wrote meanwhile");
         }
         drop(standstill);
@@ -301,7 +303,7 @@ impl Backups {
         {
             tracing::warn!(workload = %order.workload, %error, "a disk with the log of its databases that is not mounted goes unnoticed");
         }
-        // Those of before may have ended.
+        // Look up the runs again, because the earlier ones may have ended.
         if let Err(why) = inside(&ctx.live.of(&order.workload), post).await {
             tracing::warn!(workload = %order.workload, why, "the command after a backup failed");
             if let Line::Done(Answer::Backup(made)) = &mut outcome {
@@ -314,7 +316,7 @@ impl Backups {
         outcome
     }
 
-    /// Restores volumes and directories, in place or beside.
+    /// Restores volumes and host directories, either in place or alongside the existing ones.
     async fn restore(&self, order: &Order, repository: Repository, asker: &Asker) -> Line {
         let Errand::Restore { snapshot, paths, volumes, directories, in_place, dry_run, until, load: _, into } = &order.task else {
             return failed(FailureKind::Refused, "that is no restore");
@@ -322,7 +324,7 @@ impl Backups {
         let mut place = Staging::new(self.volumes(&order.workload, into.as_ref()), order, *in_place);
         if let Some(done) = place.done() {
             if *in_place && until.is_some() {
-                self.note_restore(order); // it may not have come to that
+                self.note_restore(order); // the previous agent may have died before this
             }
             return Line::Done(Answer::Restored(Restored { place: done, ..Restored::default() }));
         }
@@ -338,11 +340,11 @@ impl Backups {
             }
         }
         let _settled = if *in_place && !*dry_run { self.settled(&order.workload).await } else { None };
-        // First of all: an earlier agent may have died while volumes changed places.
+        // Do this first: a previous agent may have died in the middle of a swap.
         if let Err(error) = blocking(&place, Staging::clear).await {
             return failed(FailureKind::Storage, format!("cannot make room for the restored data: {error}"));
         }
-        // What its database has not handed over yet is on this disk only, and about to be put aside.
+        // WAL that is not archived yet exists only on this disk, and is about to be moved aside.
         let left = if until.is_some() && !*dry_run { self.take_rest(order, volumes).await.err() } else { None };
         let (replay, _log) = match self.replay(order, *until, *in_place) {
             Ok(replay) => replay,
@@ -353,7 +355,7 @@ impl Backups {
         let pending = if until.is_some() && *dry_run { self.pending(order, volumes).await } else { None };
         let mut restored = self.ask(Job { repository, task: Task::Restore(restore) }, asker).await;
         if let Line::Done(Answer::Restored(Restored { reached: Some(reached), .. })) = &mut restored {
-            // Of interest where the log ends before the moment that is asked for.
+            // Unarchived WAL matters only if the archive ends before the target time.
             reached.pending = pending.filter(|since| reached.next.is_none() && until.is_some_and(|until| *since < until));
         }
         match restored {
@@ -369,19 +371,19 @@ impl Backups {
                     Line::Done(Answer::Restored(restored))
                 }
                 Err(error) => {
-                    let _ = blocking(&place, Staging::clear).await; // as below
+                    let _ = blocking(&place, Staging::clear).await; // best effort, as below
                     failed(FailureKind::Storage, format!("the restored data cannot take its place: {error}"))
                 }
             },
             other if *dry_run => other,
             other => {
-                let _ = blocking(&place, Staging::clear).await; // of no use to anybody; the next try clears it too
+                let _ = blocking(&place, Staging::clear).await; // the data is useless; the next attempt also clears it
                 other
             }
         }
     }
 
-    /// What the workload's database writes from now on is of a new history.
+    /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
     fn note_restore(&self, order: &Order) {
         let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_restore(&wal, order.number));
         if let Ok(Err(error)) = noted {
@@ -389,7 +391,7 @@ impl Backups {
         }
     }
 
-    /// Puts back what was there before a restore in place.
+    /// Undoes an in-place restore by swapping the previous data back.
     async fn undo(&self, order: &Order, restore: RunId, directories: &[String]) -> Line {
         let _settled = self.settled(&order.workload).await;
         let directories = match self.directories(order, directories) {
@@ -409,7 +411,7 @@ impl Backups {
         }
     }
 
-    /// Has a copy take back what it printed once. What it would print now is kept first.
+    /// Restores a dump by piping it into the load command in a replica. A dump of the current data is saved first.
     async fn load(&self, order: &Order, snapshot: &str, load: &Load, repository: Repository, Here { runs, asker }: Here<'_>) -> Line {
         let refused = |why: String| failed(FailureKind::Refused, why);
         let WorkloadKey { project, environment, workload } = &order.workload;
@@ -429,7 +431,8 @@ impl Backups {
             Line::Failed(failure) if kept.is_there() => return Line::Failed(kept.put_back(runs, &load.load, failure).await),
             other => return other,
         };
-        // An earlier agent may have died at the rest of it: then what is there now is neither of the two.
+        // Do not dump again if a previous agent died during the load: the current data is then a mix of old and
+        // restored.
         if !kept.is_there() {
             if let Err(why) = dump::dump(runs, &load.dump, &now).await {
                 return refused(format!("nothing was changed, as what is there now cannot be kept: the command that dumps {why}"));
@@ -446,8 +449,8 @@ impl Backups {
         Line::Done(Answer::Restored(restored))
     }
 
-    /// How a restored database goes on to a moment after its backup. Where this node does not have its log, that is read from
-    /// beside the backup, by way of a directory that goes with the second value.
+    /// Plans the WAL replay for a point-in-time restore. If this node does not have the archive, it is downloaded from
+    /// the backup's destination into the returned temporary directory.
     fn replay(&self, order: &Order, until: Option<Timestamp>, goes_on: bool) -> Result<(Option<Replay>, Option<Spool>), String> {
         let Some(until) = until else { return Ok((None, None)) };
         let log = self.wal_dir(&order.workload, order.log_to.as_deref())?;
@@ -460,7 +463,7 @@ impl Backups {
         Ok((Some(Replay { wal, until, far, goes_on }), Some(spool)))
     }
 
-    /// A directory for a log that is read from beside a backup.
+    /// Creates a temporary directory for WAL downloaded from a backup's destination.
     fn scratch_log(&self, order: &Order) -> Result<(PathBuf, Spool), String> {
         let spool = Spool::new(self.own_dir.join(format!(".log-{}", order.id)))
             .map_err(|error| format!("cannot make room for its log: {error}"))?;
@@ -468,7 +471,7 @@ impl Backups {
     }
 }
 
-/// Runs a command in one of the copies.
+/// Runs a hook command in one of the replicas.
 async fn inside(runs: &[Arc<dyn Run>], argv: &[String]) -> Result<(), String> {
     if argv.is_empty() {
         return Ok(());

@@ -1,16 +1,16 @@
-//! Time, as it is for those who look again and again. A test has it pass as it likes.
+//! A clock abstraction for polling loops, so that tests can control time.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use optimus_common::time::Timestamp;
 
 pub trait Clock: Sync {
-    /// Since an arbitrary start; it never goes back.
+    /// Monotonic time since an arbitrary start.
     fn now(&self) -> Duration;
     fn sleep(&self, time: Duration);
 }
 
-/// The clock of this machine.
+/// The system's monotonic clock.
 pub struct Real(Instant);
 
 impl Default for Real {
@@ -28,7 +28,7 @@ impl Clock for Real {
     }
 }
 
-/// What the clock on the wall says.
+/// Returns the current wall-clock time.
 pub fn today() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -41,7 +41,8 @@ pub mod testing {
 
     use super::*;
 
-    /// Time that passes only when somebody waits, and then at once. After each wait somebody is told how late it is.
+    /// A clock that advances only on `sleep`, and then instantly. It calls a callback with the new time after each
+    /// sleep.
     pub struct Waited<F>(Mutex<(Duration, F)>);
 
     impl<F: FnMut(Duration) + Send> Waited<F> {

@@ -1,7 +1,6 @@
-//! restic's encryption, and the sums that its files and their parts are known by.
+//! restic's encryption, and the SHA-256 hashes that identify files and blobs.
 //!
-//! What is sealed begins with a nonce of 16 random bytes, goes on with the content by AES-256 in counter mode, and ends with its tag of
-//! 16 bytes by Poly1305-AES.
+//! A sealed message is a random 16-byte nonce, the AES-256-CTR ciphertext and a 16-byte Poly1305-AES tag.
 
 use aes::cipher::{BlockEncrypt as _, KeyInit as _, KeyIvInit, StreamCipher as _};
 use aes::{Aes128, Aes256};
@@ -17,12 +16,12 @@ use zeroize::Zeroizing;
 
 const NONCE: usize = 16;
 const TAG: usize = 16;
-/// What encryption adds.
+/// Bytes that encryption adds to a message.
 pub const OVERHEAD: usize = NONCE + TAG;
-/// The tag is computed of so many bytes at once. Block by block it takes much longer.
+/// The tag is computed over multiples of this many bytes, which is much faster than block by block.
 const TOGETHER: usize = 64;
 
-/// SHA-256.
+/// A SHA-256 hash.
 pub type Sum = [u8; 32];
 
 pub fn sum_of(content: &[u8]) -> Sum {
@@ -33,7 +32,7 @@ pub fn id_of(content: &[u8]) -> Id {
     Id::new(sum_of(content))
 }
 
-/// 64 bytes: 32 to encrypt, 32 to authenticate (the key of AES, and what the polynomial is of).
+/// A 64-byte key: 32 bytes for encryption and 32 for authentication (the AES key `k` and the Poly1305 key `r`).
 pub struct Cipher(Zeroizing<[u8; 64]>);
 
 impl Cipher {
@@ -41,7 +40,7 @@ impl Cipher {
         Cipher(Zeroizing::new(key))
     }
 
-    /// None: it is no key of a repository.
+    /// Returns `None` if `key` has the wrong length.
     pub fn of(key: &MasterKey) -> Option<Self> {
         let parts = [key.encrypt.as_slice(), &key.mac.k, &key.mac.r].concat();
         Some(Cipher(Zeroizing::new(parts.try_into().ok()?)))
@@ -69,7 +68,7 @@ impl Cipher {
         sealed
     }
 
-    /// The same; it takes the place of what is in `sealed`.
+    /// Encrypts `plain` into `sealed`, replacing its contents.
     pub fn seal_into(&self, plain: &[u8], sealed: &mut Vec<u8>) {
         sealed.resize(plain.len() + OVERHEAD, 0);
         let (nonce, rest) = sealed.split_at_mut(NONCE);
@@ -79,13 +78,13 @@ impl Cipher {
         tag.copy_from_slice(&self.tag(nonce, content));
     }
 
-    /// None: it was sealed with another key, or changed.
+    /// Decrypts a message. Returns `None` if it was sealed with another key or modified.
     pub fn open(&self, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut plain = Zeroizing::new(Vec::new());
         self.open_into(sealed, &mut plain).map(|()| plain)
     }
 
-    /// The same; it takes the place of what is in `plain`.
+    /// Like [`Cipher::open`], but replaces the contents of `plain`.
     pub fn open_into(&self, sealed: &[u8], plain: &mut Vec<u8>) -> Option<()> {
         let (nonce, rest) = sealed.split_at_checked(NONCE)?;
         let (content, tag) = rest.split_at_checked(rest.len().checked_sub(TAG)?)?;

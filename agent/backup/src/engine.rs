@@ -1,4 +1,4 @@
-//! What the rest of Optimus knows of backups. Which library reads and writes them is a matter of [`crate::restic`].
+//! The backup interface used by the rest of Optimus. Only [`crate::restic`] knows which library implements it.
 
 use std::sync::Arc;
 
@@ -7,34 +7,35 @@ use optimus_common::time::{Span, Timestamp};
 
 use crate::source::Counters;
 
-/// One repository that has been opened. A method that fails has changed nothing that was there before.
+/// An open repository. A method that fails leaves existing data unchanged.
 pub trait Engine: Send {
-    /// Makes a snapshot of everything the order names, or none.
+    /// Creates a snapshot of all requested sources, or no snapshot at all.
     fn backup(&self, order: &Backup) -> Result<Made, Failure>;
     fn snapshots(&self) -> Result<Vec<Snapshot>, Failure>;
     fn list(&self, snapshot: &str, path: &str) -> Result<Answer, Failure>;
-    /// Writes what the order names. What cannot be restored is left out and named in the failure; the rest is there.
+    /// Restores the requested paths. Files that cannot be restored are skipped and listed in the failure, and the rest
+    /// is written.
     fn restore(&self, order: &Restore) -> Result<Restored, Failure>;
     fn check(&self, part: Option<Part>) -> Result<Answer, Failure>;
-    /// Removes snapshots, and in time the data that only they needed. That of the last one stays, unless `last` says that none is to be
-    /// there.
+    /// Removes snapshots and, after `hold`, the data that only they needed. If no snapshot remains, the data is kept
+    /// unless `last` is set.
     fn let_go(&self, snapshots: &[String], hold: Span, last: bool) -> Result<Answer, Failure>;
-    /// The same where some stay.
+    /// Like [`Engine::forget_and_prune`], for when some snapshots remain.
     fn forget(&self, snapshots: &[String], hold: Span) -> Result<Answer, Failure> {
         self.let_go(snapshots, hold, false)
     }
-    /// Removes what backups from `oldest` on do not need of a log of changes that is kept with them.
+    /// Removes the files of a WAL stored in the repository that backups from `oldest` onwards do not need.
     fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), Failure>;
     fn usage(&self) -> Result<Usage, Failure>;
-    /// Copies snapshots to another repository, each whole or not at all. Those that are there already are not copied again,
-    /// and those that are not here are left out.
+    /// Copies snapshots to another repository, each one atomically. Skips those that the target already has and those
+    /// that this repository lacks.
     fn copy(&self, order: &Copying) -> Result<Answer, Failure>;
     fn counters(&self) -> Arc<Counters>;
 }
 
-/// Does one task.
+/// Runs one task.
 pub fn perform(engine: &dyn Engine, task: &Task) -> Result<Answer, Failure> {
-    // Who is told to end does not know why.
+    // Cancelled work does not know why it was cancelled, so prefer the recorded reason.
     work_on(engine, task).map_err(|failure| engine.counters().given_up().unwrap_or(failure))
 }
 
@@ -48,7 +49,7 @@ fn work_on(engine: &dyn Engine, task: &Task) -> Result<Answer, Failure> {
         Task::Forget { snapshots, hold, log, last } => {
             let forgotten = engine.let_go(snapshots, *hold, *last)?;
             if let Some((name, oldest)) = log {
-                let _ = engine.trim_log(name, *oldest); // it is tried again with the next
+                let _ = engine.trim_log(name, *oldest); // retried on the next prune
             }
             Ok(forgotten)
         }

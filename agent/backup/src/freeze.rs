@@ -1,7 +1,7 @@
-//! Stops control groups for a moment, and makes sure that they go on, whoever dies.
+//! Freezes cgroups briefly, and guarantees that they are thawed even if a process dies.
 //!
-//! Three thaw: this process when it has read what it wanted or when the time is up, and a helper that waits for this
-//! process to end.
+//! Three things thaw them: this process when it has finished reading, a timer in this process, and a helper process
+//! that waits for this one to exit.
 
 use std::fs;
 use std::io;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use optimus_common::backup::{Freeze, FreezeSwitch};
 
 const POLL: Duration = Duration::from_millis(2);
-/// Longest wait for the agent's answer. It looks several times a second.
+/// Maximum wait for the agent's reply. The agent polls several times a second.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,8 @@ pub enum FreezeError {
     TooSlow,
 }
 
-/// Asks the agent which groups are to stand still now, where it said how. What lifts the limits of this process stays.
+/// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's
+/// own limits are kept.
 pub fn renewed(freeze: &Freeze) -> io::Result<Freeze> {
     let Some(question) = &freeze.now else { return Ok(freeze.clone()) };
     fs::write(question, "")?;
@@ -45,10 +46,10 @@ pub fn renewed(freeze: &Freeze) -> io::Result<Freeze> {
     Ok(Freeze { switches: lifts.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
 }
 
-/// A process that lets groups go on once this one is gone, or has dropped this.
+/// A helper process that thaws the cgroups when this process exits or drops the handle.
 pub struct Helper(Child);
 
-/// Groups that stand still until this is dropped.
+/// Keeps cgroups frozen until it is dropped.
 pub struct Frozen {
     since: Instant,
     expired: Arc<AtomicBool>,
@@ -57,12 +58,13 @@ pub struct Frozen {
     _helper: Helper,
 }
 
-/// Lets the groups go on. Tries all of them; last the limits of this process, which could hold it back.
+/// Thaws all cgroups, continuing after errors. This process's own limits are restored last, because they could throttle
+/// it.
 pub fn thaw(switches: &[FreezeSwitch]) -> io::Result<()> {
     let mut result = Ok(());
     for switch in switches.iter().rev() {
         match fs::write(&switch.file, &switch.thawed) {
-            // The workload has ended, and its group with it.
+            // The workload has exited and its cgroup is gone.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => result = Err(error),
             Ok(()) => {}
@@ -71,15 +73,16 @@ pub fn thaw(switches: &[FreezeSwitch]) -> io::Result<()> {
     result
 }
 
-/// What the helper does: waits for its standard input to end, which is when the process that froze is gone or done.
+/// Entry point of the helper: waits for stdin to close, which means that the freezing process has finished or died,
+/// then thaws.
 pub fn thaw_at_end(switches: &[FreezeSwitch]) -> io::Result<()> {
     io::copy(&mut io::stdin().lock(), &mut io::sink())?;
     thaw(switches)
 }
 
 impl Helper {
-    /// `program` is this one, and comes to [`thaw_at_end`] with the switches as its last argument, in JSON. To start it takes a
-    /// while: it is there before anything stands still.
+    /// Starts the helper. `program` is this binary, and must call [`thaw_on_stdin_close`] with the switches in its last
+    /// argument (JSON). Starting takes a while, so it is done before anything is frozen.
     pub fn start(freeze: &Freeze, mut program: Command) -> io::Result<Helper> {
         let program = program.arg(serde_json::to_string(&freeze.switches)?);
         program.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().map(Helper)
@@ -89,7 +92,7 @@ impl Helper {
 impl Drop for Helper {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
-        let _ = self.0.wait(); // it thaws what is thawed
+        let _ = self.0.wait(); // thawing twice is harmless
     }
 }
 
@@ -105,11 +108,11 @@ impl Frozen {
                 if ended.recv_timeout(at_most) == Err(mpsc::RecvTimeoutError::Timeout) {
                     expired.store(true, Ordering::Release);
                 }
-                let _ = thaw(&switches); // the helper tries once more
+                let _ = thaw(&switches); // the helper retries
             }
         });
         let frozen = Frozen { since, expired, over: Some(over), timer: Some(timer), _helper: helper };
-        // A group that is gone has ended, and changes nothing any more.
+        // A cgroup that is gone has no processes that could write.
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         for switch in switches {
             fs::write(&switch.file, &switch.frozen).or_else(|error| if gone(&error) { Ok(()) } else { Err(error) })?;
@@ -129,12 +132,12 @@ impl Frozen {
         Ok(frozen)
     }
 
-    /// They had to go on, as the time was up.
+    /// Whether the time limit has passed and forced a thaw.
     pub fn is_expired(&self) -> bool {
         self.expired.load(Ordering::Acquire)
     }
 
-    /// Lets them go on. None: they had to before.
+    /// Thaws the cgroups and returns how long they were frozen. Returns `None` if the time limit thawed them earlier.
     pub fn end(mut self) -> Option<Duration> {
         self.thaw();
         (!self.is_expired()).then(|| self.since.elapsed())
@@ -143,7 +146,7 @@ impl Frozen {
     fn thaw(&mut self) {
         drop(self.over.take());
         if let Some(timer) = self.timer.take() {
-            let _ = timer.join(); // its panic was its own
+            let _ = timer.join(); // a panic has already been reported
         }
     }
 }

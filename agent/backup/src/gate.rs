@@ -1,8 +1,8 @@
-//! Between the engine and the storage: what the engine must not do on its own authority.
+//! A rustic_core backend that restricts what the library may do to the storage.
 //!
-//! rustic_core copies snapshots whether or not all of their data came along. Here their files end up in memory;
-//! [`Gate::open_for_snapshots`] lets those through that were judged to be whole. Nothing is removed but by a prune.
-//! Every error of the storage is remembered, as the engine only logs some of them.
+//! rustic_core copies snapshots even if some of their data was not copied. The guard therefore keeps snapshot files in
+//! memory until they are verified as complete and [`StorageGuard::allow_snapshots`] is called. Only a prune may remove
+//! files. Storage errors are recorded, because the library only logs some of them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -14,18 +14,18 @@ use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, 
 
 use crate::storage::{Kind, Storage};
 
-/// Bytes of packs that are kept, but for the last one.
+/// Size limit of the pack cache. The most recent pack is always kept.
 const PACKS_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
 pub struct Gate {
     storage: Arc<dyn Storage>,
     held: Mutex<BTreeMap<Id, Bytes>>,
-    /// Packs of directories, the one that was read last at the end.
+    /// Cache of tree packs, most recently read last.
     packs: Mutex<VecDeque<(Id, Bytes)>>,
     snapshots_pass: AtomicBool,
     removals_pass: AtomicBool,
-    /// Of the snapshot that was let through last.
+    /// ID of the last snapshot written to the storage.
     written: Mutex<Option<Id>>,
     failed: Mutex<Option<String>>,
     cancelled: Arc<AtomicBool>,
@@ -46,7 +46,8 @@ fn kind(of: FileType) -> Kind {
 }
 
 impl Gate {
-    /// Nothing more is read or written once `cancelled` is set: the engine knows no other way to end.
+    /// Creates a guard that refuses reads and writes once `cancelled` is set. The library has no other way to be
+    /// cancelled.
     pub fn new(storage: Arc<dyn Storage>, cancelled: Arc<AtomicBool>) -> Arc<Self> {
         Arc::new(Gate {
             storage,
@@ -60,7 +61,7 @@ impl Gate {
         })
     }
 
-    /// Snapshots are written from now on; those held so far are dropped.
+    /// Lets later snapshot writes reach the storage, and drops the pending ones.
     pub fn open_for_snapshots(&self) {
         lock(&self.held).clear();
         self.snapshots_pass.store(true, Ordering::Release);
@@ -70,21 +71,21 @@ impl Gate {
         self.removals_pass.store(true, Ordering::Release);
     }
 
-    /// The snapshot that was written last.
+    /// Returns the ID of the last snapshot written.
     pub fn written(&self) -> Option<Id> {
         *lock(&self.written)
     }
 
-    /// The first thing the storage could not do.
+    /// Returns the first storage error, if any.
     pub fn failed(&self) -> Option<String> {
         lock(&self.failed).clone()
     }
 
-    /// A directory, as it is in its pack. Whoever reads one wants those beside it next, and the storage may be far away: all of the
-    /// pack is read.
+    /// Reads a sealed tree blob. The whole pack is read and cached, because its neighbours are usually needed next and
+    /// the storage may be remote.
     pub fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Bytes> {
         let (from, to) = (offset as usize, offset as usize + length as usize);
-        let mut packs = lock(&self.packs); // also while it is read: others want the same one
+        let mut packs = lock(&self.packs); // held during the read: other threads want the same pack
         let known = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
         let content = match known {
             Some((_, content)) => Ok(content),
@@ -93,7 +94,7 @@ impl Gate {
         };
         let Some(content) = content.ok().filter(|content| content.len() >= to) else {
             drop(packs);
-            return self.storage.read_part(Kind::Pack, pack, offset.into(), length as usize); // or why not
+            return self.storage.read_part(Kind::Pack, pack, offset.into(), length as usize); // yields the blob or the real error
         };
         let tree = content.slice(from..to);
         packs.push_back((*pack, content));
@@ -149,7 +150,7 @@ impl ReadBackend for Gate {
     fn read_partial(&self, tpe: FileType, id: &Id, cacheable: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
         self.go_on()?;
         self.noted(match kind(tpe) {
-            Kind::Pack if cacheable => self.read_tree(id, offset, length), // of parts, it says so of directories only
+            Kind::Pack if cacheable => self.read_tree(id, offset, length), // only tree blobs are marked cacheable
             kind => self.storage.read_part(kind, id, u64::from(offset), length as usize),
         })
     }

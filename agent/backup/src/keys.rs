@@ -1,4 +1,4 @@
-//! Key files: each holds the key of a repository, encrypted with what scrypt makes of a password.
+//! restic key files. Each holds the repository's master key, encrypted with a key that scrypt derives from a password.
 
 use std::io;
 
@@ -14,22 +14,22 @@ use zeroize::Zeroizing;
 use crate::crypt::{Cipher, id_of};
 use crate::storage::{Kind, Storage};
 
-/// scrypt makes guesses expensive. Nobody guesses 256 random bits, and that is what our passwords are: so it takes a moment and a
-/// mebibyte instead of half a second and 128 of them, each time that a repository is opened.
+/// Low scrypt cost. Our passwords are 256 random bits and cannot be guessed, so opening a repository takes a moment and
+/// 1 MiB instead of half a second and 128 MiB.
 const LOG_N: u8 = 10;
 const R: u32 = 8;
 const P: u32 = 1;
-/// What a key file may ask for: half a gibibyte. Whoever keeps repositories for us could write anything there.
+/// Highest scrypt cost (512 MiB) accepted from a key file. The storage host could write any parameters there.
 const WORK_MAX: u64 = 1 << 22;
 
-/// 64 bytes that only who has the password can make.
+/// Derives a 64-byte key from a password with scrypt.
 pub fn derive(password: &[u8], salt: &[u8], params: &Params) -> Zeroizing<[u8; 64]> {
     let mut derived = Zeroizing::new([0u8; 64]);
     scrypt::scrypt(password, salt, params, &mut *derived).expect("scrypt gives 64 bytes");
     derived
 }
 
-/// `derived` was made of a password and `salt`.
+/// Builds a key file. `derived` must have been derived from a password and `salt`.
 pub fn file(name: &str, master: &MasterKey, derived: [u8; 64], salt: Vec<u8>, params: &Params) -> io::Result<KeyFile> {
     let plain = Zeroizing::new(serde_json::to_vec(master)?);
     Ok(KeyFile {
@@ -52,7 +52,7 @@ pub fn write(storage: &dyn Storage, file: &KeyFile) -> io::Result<Id> {
     Ok(id)
 }
 
-/// Lets a password into a repository, by the key file with this name.
+/// Adds a key file for `password` to the repository and returns its ID.
 pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) -> io::Result<Id> {
     let mut salt = vec![0u8; 64];
     rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
@@ -61,8 +61,9 @@ pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) ->
     write(storage, &file("optimus", master, *derived, salt, &params)?)
 }
 
-/// The key file that a password opens, and the key. With `config`, the file of this name, it is the key that opens that one: who was
-/// killed when he made the repository may have left another. None: there is no such file.
+/// Returns the ID and master key of the key file that `password` opens, or `None` if there is none. If `config` is
+/// given, the master key must also decrypt it: a process killed while creating the repository may have left a different
+/// key.
 pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, Failure> {
     let failed = |error: io::Error| Failure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"));
     let (mut files, mut damaged) = (Vec::new(), None);
@@ -73,7 +74,7 @@ pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes
             _ => damaged = Some(id),
         }
     }
-    files.sort_by_key(|(_, file)| file.n); // what is tried first costs least
+    files.sort_by_key(|(_, file)| file.n); // try the cheapest first
     for (id, KeyFile { n, r, p, data, salt, .. }) in files {
         let work = u64::from(n).saturating_mul(r.into()).saturating_mul(p.into());
         let log_n = n.checked_ilog2().filter(|_| work <= WORK_MAX).and_then(|log_n| u8::try_from(log_n).ok());
@@ -149,7 +150,7 @@ mod tests {
             assert_eq!(found.encrypt, master.encrypt);
         }
         assert!(find(&storage, &password("another"), None).unwrap().is_none());
-        // One that was changed is no reason to say that a password is wrong.
+        // A damaged key file must not be reported as a wrong password.
         let (id, _) = storage.list(Kind::Key).unwrap()[0];
         storage.remove(Kind::Key, &id).unwrap();
         storage.write(Kind::Key, &id, vec![b"{}"[..].into()]).unwrap();

@@ -1,15 +1,15 @@
-//! Encrypted, deduplicated backups that plain restic reads.
+//! Encrypted, deduplicated backups in restic's repository format.
 //!
 //! ```text
-//! agent --job, as JSON--> worker::run -> engine::Engine <- restic::Restic -> rustic_core -> gate::Gate -> storage::Storage
-//!       <--lines, JSON--                                            backups: archive -----------------------^
+//! agent --job (JSON)---> worker::run -> engine::Engine <- restic::Restic -> rustic_core -> StorageGuard -> storage::Storage
+//!       <--events (JSON)--                                           backups: archive -------------------------^
 //!
-//! agent --which databases--> worker::follow -> sqlite::follow, wal::follow -> files of a log -> storage::ship -> other places
+//! agent --databases--> worker::follow -> sqlite::follow, wal::follow -> WAL files -> storage::ship -> other destinations
 //!
-//! storage::Storage: local (a directory), s3, node --agent--server--agent--> keeper (of another node)
+//! storage::Storage: local (a directory), s3, node --agent--server--agent--> append_only_server (on another node)
 //! ```
-//! It is linked into the `optimus` binary and runs as a process of its own, in a control group of its own: what it takes is
-//! bounded, and if it breaks down a backup has failed and nothing else.
+//! The crate is linked into the `optimus` binary but runs as a separate process in its own cgroup. This bounds its
+//! resource use, and a crash fails only the backup.
 
 mod archive;
 pub mod clock;

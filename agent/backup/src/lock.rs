@@ -1,8 +1,8 @@
-//! Locks that restic understands: whoever writes has a shared one, whoever removes data has the only one.
+//! restic-compatible repository locks: shared for writing, exclusive for removing data.
 //!
-//! A lock is a small file that its owner replaces every few minutes. One that was not replaced for half an hour, or whose
-//! process is gone from this host, is left behind by somebody who died, and is removed. So is one of the future: its owner's clock
-//! has jumped, and it would stay until then.
+//! A lock is a small file that its owner replaces every few minutes. A lock is stale, and is removed, if it has not
+//! been replaced for half an hour or its process is gone from this host. The same applies to a lock dated in the
+//! future: its owner's clock has jumped, and it would otherwise stay until that time.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -21,15 +21,15 @@ use crate::restic::storage_failed;
 use crate::source::Counters;
 use crate::storage::{Kind, Storage};
 
-/// restic's numbers.
+/// This interval and `STALE` are restic's values.
 const REFRESH: Duration = Duration::from_secs(5 * 60);
 const STALE: Duration = Duration::from_secs(30 * 60);
-/// After its own lock is written one waits for those who wrote theirs at the same time.
+/// Wait after writing a lock, so that locks written at the same time become visible.
 const SETTLE: Duration = Duration::from_millis(200);
-/// Without a fresh lock for so long, others may soon take it for stale: the work ends.
+/// The work is aborted if the lock could not be refreshed for this long, because others may soon treat it as stale.
 const LOST: Duration = Duration::from_secs(25 * 60);
 
-/// As restic writes it; what it adds for people is not read.
+/// restic's lock file format, without the purely informational fields.
 #[derive(Debug, Serialize, Deserialize)]
 struct LockFile {
     time: Timestamp,
@@ -65,7 +65,7 @@ impl From<LockError> for Failure {
     }
 }
 
-/// Held until it is dropped.
+/// A repository lock, released on drop.
 #[derive(Debug)]
 pub struct Lock {
     storage: Arc<dyn Storage>,
@@ -75,7 +75,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Takes a lock, waiting for others for at most `patience`. If it cannot be kept, the work is given up.
+    /// Acquires a lock, waiting at most `timeout` for conflicting ones. If the lock is lost later, the work is aborted
+    /// through `counters`.
     pub fn take(
         storage: &Arc<dyn Storage>,
         cipher: Arc<Cipher>,
@@ -108,7 +109,7 @@ impl Lock {
         Ok(Lock { storage: storage.clone(), current, stop: Some(stop), refresher: Some(refresher) })
     }
 
-    /// Fails if nobody had to respect it all the time. To be asked before something is written that relies on what was there.
+    /// Fails if the lock has been lost. Call this before writing anything that relies on existing data.
     pub fn check(&self) -> Result<(), LockError> {
         check(&*self.storage, &self.current)
     }
@@ -118,16 +119,16 @@ impl Drop for Lock {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(refresher) = self.refresher.take() {
-            let _ = refresher.join(); // its panic was its own
+            let _ = refresher.join(); // a panic has already been reported
         }
         let id = *self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let _ = self.storage.remove(Kind::Lock, &id); // it goes stale
+        let _ = self.storage.remove(Kind::Lock, &id); // otherwise it goes stale
     }
 }
 
-/// Whoever takes a lock for one of the dead removes it before he does anything else.
+/// Checks that our lock file still exists. A process that considers a lock stale removes it before doing anything else.
 fn check(storage: &dyn Storage, current: &Mutex<Id>) -> Result<(), LockError> {
-    let current = current.lock().unwrap_or_else(PoisonError::into_inner); // it is not replaced meanwhile
+    let current = current.lock().unwrap_or_else(PoisonError::into_inner); // blocks a concurrent refresh
     let is_there = storage.list(Kind::Lock)?.iter().any(|(id, _)| *id == *current);
     if is_there { Ok(()) } else { Err(LockError::Lost) }
 }
@@ -161,14 +162,14 @@ fn write(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> io::Result<
     Ok(id)
 }
 
-/// Fails if somebody else's lock stands against ours.
+/// Fails if another lock conflicts with ours. Removes stale locks.
 fn look(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours: Option<Id>) -> Result<(), LockError> {
     for (id, _) in storage.list(Kind::Lock)? {
         if Some(id) == ours {
             continue;
         }
         let content = match storage.read(Kind::Lock, &id) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // given back meanwhile
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // released in the meantime
             read => read?,
         };
         let seen: Option<LockFile> = cipher.open(&content).and_then(|plain| serde_json::from_slice(&plain).ok());
@@ -212,7 +213,7 @@ mod tests {
         assert!(failed.kind == FailureKind::Locked && failed.message.contains("somebody removed the lock"), "{failed}");
     }
 
-    /// Defect 7: a prune of restic beside a backup of the engine alone destroys the repository.
+    /// Defect 7: without locks, a `restic prune` during a rustic_core backup destroys the repository.
     #[test]
     fn restic_and_we_respect_each_others_locks_but_not_those_of_the_dead() {
         let dir = tempfile::tempdir().unwrap();

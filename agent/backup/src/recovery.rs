@@ -1,8 +1,8 @@
-//! The recovery key: a text that only a person has, and that opens every repository with plain restic.
+//! The recovery key: a passphrase that only the user has, and that opens every repository with plain restic.
 //!
-//! A key file of restic holds the repository's master key, encrypted with what scrypt makes of a password and a salt. We
-//! keep what scrypt makes of the recovery key, so that its key file can be added to repositories that are made later; the
-//! key itself does not follow from it.
+//! A restic key file holds the repository's master key, encrypted with a key that scrypt derives from a password and a
+//! salt. Optimus stores only the derived key, so that it can add the key file to repositories created later. The
+//! recovery key cannot be computed from it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,11 +15,11 @@ use zeroize::Zeroizing;
 
 use crate::keys;
 
-/// restic's: 2^15, 8, 1.
+/// restic's scrypt parameters: N = 2^15, r = 8, p = 1.
 const LOG_N: u8 = 15;
 const R: u32 = 8;
 const P: u32 = 1;
-/// Without letters and digits that look alike.
+/// Alphabet of the key, without easily confused characters.
 const LETTERS: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz023456789";
 const GROUPS: usize = 8;
 const GROUP: usize = 4;
@@ -30,7 +30,7 @@ pub enum BadAccess {
     Damaged,
 }
 
-/// A new key: 160 random bits, to be written down.
+/// Generates a key of 160 random bits, formatted for writing down.
 pub fn generate() -> Zeroizing<String> {
     let mut random = Zeroizing::new([0u8; GROUPS * GROUP]);
     rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the kernel gives random bytes");
@@ -44,7 +44,7 @@ pub fn generate() -> Zeroizing<String> {
     key
 }
 
-/// As it was printed, however it was typed.
+/// Converts a typed key to its printed form, ignoring case and separators.
 pub fn normalize(typed: &str) -> Zeroizing<String> {
     let letters: Zeroizing<Vec<char>> =
         Zeroizing::new(typed.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect());
@@ -52,14 +52,14 @@ pub fn normalize(typed: &str) -> Zeroizing<String> {
     Zeroizing::new(groups.join("-"))
 }
 
-/// What to keep of a key.
+/// Derives the value to store for a recovery key, using a new salt.
 pub fn access(key: &str) -> RecoveryAccess {
     let mut salt = [0u8; 64];
     rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
     access_with(key, &salt)
 }
 
-/// What a key comes to with the salt of [`RecoveryAccess`].
+/// Derives the secret for `key` using the salt of an existing [`RecoveryAccess`].
 pub fn derive(key: &str, salt: &str) -> Result<SecretValue, BadAccess> {
     let salt = STANDARD.decode(salt).map_err(|_| BadAccess::Damaged)?;
     Ok(access_with(key, &salt).derived)
@@ -75,7 +75,7 @@ fn access_with(key: &str, salt: &[u8]) -> RecoveryAccess {
     RecoveryAccess { salt: STANDARD.encode(salt), derived }
 }
 
-/// The key file that lets the key's holder into a repository.
+/// Builds the key file that lets the recovery key open a repository.
 pub(crate) fn key_file(access: &RecoveryAccess, master: &MasterKey) -> Result<KeyFile, BadAccess> {
     let salt = STANDARD.decode(&access.salt).map_err(|_| BadAccess::Damaged)?;
     let derived = STANDARD.decode(access.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(BadAccess::Damaged)?;

@@ -1,8 +1,9 @@
-//! A repository in restic's format, version 2, by way of rustic_core.
+//! The [`Engine`] for repositories in restic's format (version 2), built on rustic_core.
 //!
-//! Ours are the storage ([`crate::storage`]), what may be written and removed ([`crate::gate`]), backups ([`crate::archive`]), locks
-//! ([`crate::lock`]), key files ([`crate::keys`]) and restoring ([`crate::restore`]); theirs are reading, copies, check and prune. What
-//! went wrong with the library alone, and why each of ours is there: ADR 0055.
+//! This crate implements storage ([`crate::storage`]), write and removal restrictions ([`crate::storage_guard`]),
+//! backups ([`crate::archive`]), locks ([`crate::lock`]), key files ([`crate::keys`]) and restores
+//! ([`crate::restore`]). The library does reading, copying, checking and pruning. ADR 0055 lists the library defects
+//! that each of these modules works around.
 
 mod passes;
 mod replay;
@@ -34,9 +35,9 @@ use crate::source::Counters;
 use crate::storage::{self, Kind, Storage};
 use crate::{keys, recovery, restore, wal};
 
-/// How long one waits for somebody else to be done with the repository.
+/// Maximum wait for a conflicting repository lock.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Says who made a snapshot.
+/// Program version recorded in each snapshot.
 const PROGRAM: &str = concat!("optimus ", env!("CARGO_PKG_VERSION"));
 
 /// A repository that was opened with its password.
@@ -45,9 +46,9 @@ pub struct Restic {
     master: MasterKey,
     cipher: Arc<Cipher>,
     counters: Arc<Counters>,
-    /// Passwords that shall no longer open it.
+    /// Previous passwords, which are to be revoked.
     former: Vec<SecretValue>,
-    /// Labels of snapshots that are none.
+    /// Labels of snapshots that do not count as backups and are to be removed.
     lost: Vec<String>,
 }
 
@@ -55,7 +56,7 @@ fn failure(kind: FailureKind) -> impl Fn(Box<RusticError>) -> Failure {
     move |error| Failure::new(kind, plain(&error))
 }
 
-/// The library's message in one line.
+/// Formats a library error as one line.
 fn plain(error: &RusticError) -> String {
     let text = error.display_log();
     text.strip_prefix("Error: ").unwrap_or(&text).lines().map(str::trim).collect::<Vec<_>>().join(" ")
@@ -66,12 +67,12 @@ pub(crate) fn storage_failed(error: impl std::fmt::Display) -> Failure {
 }
 
 impl Restic {
-    /// [`Restic::open`], with the storage of its site.
+    /// Like [`Restic::open`], using the storage of the repository's site.
     pub fn at(at: &At, create: bool, counters: Arc<Counters>) -> Result<Self, Failure> {
         Restic::open(at, storage::open_at(&at.site, at.share.rate).map_err(storage_failed)?, create, counters)
     }
 
-    /// Opens the repository, or makes it if there is none and `create` says so.
+    /// Opens the repository. Creates it if it does not exist and `create` is set.
     pub fn open(at: &At, storage: Arc<dyn Storage>, create: bool, counters: Arc<Counters>) -> Result<Self, Failure> {
         let found = storage.list(Kind::Config).map_err(storage_failed)?;
         let master = if !found.is_empty() {
@@ -91,7 +92,7 @@ impl Restic {
         Ok(opened)
     }
 
-    /// Adds the key file of the recovery key, if it is not there.
+    /// Adds the key file for the recovery key, unless it exists.
     fn let_in(&self, access: &optimus_common::backup::RecoveryAccess) -> Result<(), Failure> {
         let damaged = |error: recovery::BadAccess| Failure::new(FailureKind::Refused, error.to_string());
         let ours = recovery::key_file(access, &self.master).map_err(damaged)?;
@@ -117,7 +118,8 @@ impl Restic {
         repository(gate)?.open(&Credentials::Masterkey(self.master.clone())).map_err(self.why(gate, FailureKind::Damaged))
     }
 
-    /// Passwords of before open it no longer. Whoever opened it once may have kept its master key: restic cannot change that.
+    /// Removes the key files of previous passwords. Anyone who used one may still have the master key, which restic
+    /// cannot rotate.
     fn retire_passwords(&self) -> Result<(), Failure> {
         for password in &self.former {
             while let Ok(Some((file, _))) = keys::find(&*self.storage, password, None) {
@@ -127,12 +129,13 @@ impl Restic {
         Ok(())
     }
 
-    /// Fails once somebody wants it to end. The library goes on after most errors, so it is asked when it is done, too.
+    /// Fails if the work was cancelled. The library continues after most errors, so this is also checked after it
+    /// returns.
     fn go_on(&self) -> Result<(), Failure> {
         if self.counters.is_cancelled() { Err(Failure::new(FailureKind::Cancelled, "cancelled")) } else { Ok(()) }
     }
 
-    /// What an error of the library comes from.
+    /// Maps a library error to its root cause: cancellation, a storage error, or else `otherwise`.
     fn why<'a>(&'a self, gate: &'a Gate, otherwise: FailureKind) -> impl Fn(Box<RusticError>) -> Failure + 'a {
         move |error| {
             if self.counters.is_cancelled() {
@@ -159,7 +162,7 @@ impl Restic {
         }
     }
 
-    /// The repository for whoever writes to it.
+    /// Loads the index, for writing to the repository.
     fn store(&self, gate: &Arc<Gate>) -> Result<Store, Failure> {
         let repository = self.opened(gate)?;
         let (storage, cipher, cancelled) = (self.storage.clone(), self.cipher.clone(), self.counters.cancelled.clone());
@@ -168,7 +171,7 @@ impl Restic {
         Ok(store)
     }
 
-    /// `snapshots`: how large each is when it is restored.
+    /// Computes the repository's usage. `snapshots` yields the restored size of each snapshot.
     fn usage_of(&self, snapshots: impl Iterator<Item = u64>, unique_bytes: u64) -> Result<Usage, Failure> {
         let mut usage = Usage { unique_bytes, ..Usage::default() };
         for bytes in snapshots {
@@ -180,7 +183,7 @@ impl Restic {
         Ok(usage)
     }
 
-    /// Whether all that the snapshots need is there, and with `read` also whether it is as it was written.
+    /// Checks that all data the snapshots need is present. With `read`, also verifies the contents of that subset.
     fn sound(&self, repository: &Repository<OpenStatus>, gate: &Gate, read: Option<Part>) -> Result<(), Failure> {
         let mut options = CheckOptions::default();
         if let Some(Part { number, of }) = read {
@@ -208,11 +211,12 @@ impl Restic {
     }
 }
 
-/// What rustic says of a pack that a killed backup has left in no index. A removal marks it, to be removed later, and the next one forgets
-/// how large it is: it then counts as one without content. No snapshot needs it, and whoever took that for damage would keep it for ever.
+/// rustic's check error for an unindexed pack left by a killed backup. One prune marks the pack for deletion, and the
+/// next loses its size, so it appears empty. No snapshot needs the pack, and treating this as damage would keep it
+/// forever.
 const LEFT_BEHIND: &str = "marked to delete: true: size computed by index: 36,";
 
-/// The key of a repository. One that does not know its new password yet is told.
+/// Returns the master key. If only a previous password opens the repository, adds a key file for the current one.
 fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, Failure> {
     let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
     if let Some((_, master)) = keys::find(storage, &at.password, Some(&config))? {
@@ -227,10 +231,11 @@ fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, Failure
     Err(Failure::new(FailureKind::WrongKey, format!("the key does not open the repository {}", storage.location())))
 }
 
-/// Makes a repository. Its `config` comes last, and then it is there.
+/// Initializes a repository. The `config` file is written last and marks it as complete.
 fn make(at: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<MasterKey, Failure> {
     storage.create().map_err(storage_failed)?;
-    // Who was killed at this has left one. A second would be in the way of restic, which takes the first that the password opens.
+    // Reuse the key of an interrupted init. A second key would break restic, which uses the first one that the password
+    // opens.
     let (ours, master) = match keys::find(&**storage, &at.password, None)? {
         Some(left) => left,
         None => {
@@ -244,12 +249,12 @@ fn make(at: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<Mast
     if storage.list(Kind::Config).map_err(storage_failed)?.is_empty() {
         return Err(gate.failed().map_or_else(|| failure(FailureKind::Storage)(error), storage_failed));
     }
-    // Another host has made it at the same time, mostly with another key.
+    // Another host initialized the repository concurrently, usually with a different key.
     let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
     match keys::find(&**storage, &at.password, Some(&config))? {
         Some((theirs, master)) => {
             if theirs != ours {
-                let _ = storage.remove(Kind::Key, &ours); // which another node does not allow
+                let _ = storage.remove(Kind::Key, &ours); // refused if the repository is on another node
             }
             Ok(master)
         }
@@ -258,7 +263,7 @@ fn make(at: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<Mast
 }
 
 fn repository(gate: &Arc<Gate>) -> Result<Repository<()>, Failure> {
-    // The cache would be another copy of what the snapshots hold, in a place nobody thinks of.
+    // The cache would be a second copy of snapshot data, in a place that nobody expects.
     let options = RepositoryOptions::default().no_cache(true);
     Repository::new(&options, &RepositoryBackends::new(gate.clone(), None)).map_err(failure(FailureKind::Storage))
 }
@@ -290,7 +295,7 @@ impl Engine for Restic {
             return Ok(Made { snapshot: id, at, files, bytes, ..Made::default() });
         }
         if let Some(dir) = &order.wal {
-            // Before anything is read: the log must have all that comes after this backup.
+            // Do this before reading, so that the WAL has every change made after this backup.
             let key = self.wal_key(&known, true)?;
             wal::open_for(dir, &key.recipient()).map_err(|error| {
                 Failure::new(FailureKind::Storage, format!("the log of the database cannot be kept in {}: {error}", dir.display()))
@@ -298,7 +303,7 @@ impl Engine for Restic {
         }
         let before = known.iter().filter(|s| s.tags.contains(&order.workload)).max_by(|a, b| a.time.cmp(&b.time));
         let store = self.store(&gate)?;
-        let mut summary = SnapshotSummary::default(); // it began now
+        let mut summary = SnapshotSummary::default(); // records the start time
         let settled_before = passes::settle(&order.sources)?;
         let mut archive = Archive::new(store, order, self.counters.clone(), settled_before);
         let Taken { pass, at, bytes, stored_bytes, frozen } = passes::take(order, &mut archive, before.map(|s| s.tree))?;
@@ -324,10 +329,10 @@ impl Engine for Restic {
         lock.check()?;
         self.go_on()?;
         let id = archive.store.save(Kind::Snapshot, &snapshot)?;
-        // Not before: until then it may be the newest one there is, whoever knows of it.
+        // Remove lost snapshots only now: until the new one exists, one of them may be the latest snapshot.
         let (lost, known): (Vec<_>, Vec<_>) = known.into_iter().partition(|s| self.lost.contains(&s.label));
         for snapshot in lost {
-            // Where only the node that keeps the repository may do that, it does with the next removal of old backups.
+            // If only the node that hosts the repository may remove files, it does so on its next prune.
             let _ = self.storage.remove(Kind::Snapshot, &snapshot.id);
         }
         let snapshots = known.iter().filter(|s| !wal_key::is_key(s)).chain([&snapshot]).map(|s| shown(s).bytes);
@@ -343,7 +348,7 @@ impl Engine for Restic {
             frozen,
             missed: missed.count,
             note: missed.named.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
-            usage: usage.ok(), // the backup is there, whatever it takes
+            usage: usage.ok(), // the backup succeeded even if usage is unknown
         })
     }
 
@@ -373,7 +378,7 @@ impl Engine for Restic {
     }
 
     fn restore(&self, order: &Restore) -> Result<Restored, Failure> {
-        // Whoever only asks waits for nobody.
+        // A dry run does not wait for a lock.
         let _lock = (!order.dry_run).then(|| self.lock(false)).transpose()?;
         let gate = self.gate();
         let snapshot = self.find(&gate, &order.snapshot)?;
@@ -406,7 +411,7 @@ impl Engine for Restic {
         self.retire_passwords()?;
         let known = self.files(&gate)?;
         let repository = self.opened(&gate)?;
-        // Before anything is removed: what is kept must be whole, and every listing must succeed.
+        // Before removing anything, verify that the data to keep is intact and that every listing succeeds.
         self.sound(&repository, &gate, None)?;
         let is_gone = |s: &&SnapshotFile| self.lost.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex());
         let gone: Vec<SnapshotId> = known.iter().filter(is_gone).map(|s| s.id).collect();
@@ -414,7 +419,7 @@ impl Engine for Restic {
         repository.delete_snapshots(&gone).map_err(self.why(&gate, FailureKind::Storage))?;
         let forgotten = gone.len() as u64;
         if !last && known.iter().all(|s| gone.contains(&s.id) || wal_key::is_key(s)) {
-            // Without a snapshot all data would go: whoever wants that says so.
+            // Pruning with no snapshot left would remove all data, so it must be requested explicitly.
             return Ok(Answer::Forgotten { snapshots: forgotten, freed_bytes: 0, held_bytes: 0 });
         }
         self.storage.sweep().map_err(storage_failed)?;
@@ -452,7 +457,7 @@ impl Engine for Restic {
         for snapshot in here {
             let of = snapshot.id.to_hex().to_string();
             match copy_of(snapshot.id) {
-                // What opens the logs goes along, for whoever has only the copy.
+                // The WAL key is always copied, so that the copy can be restored on its own.
                 _ if !order.snapshots.contains(&of) && !wal_key::is_key(&snapshot) => {}
                 Some(snapshot) => copied.push(Copied { of, snapshot }),
                 None => missing.push(snapshot),
@@ -461,14 +466,14 @@ impl Engine for Restic {
         if !missing.is_empty() {
             let from = self.opened(&here_gate)?.to_indexed().map_err(self.why(&here_gate, FailureKind::Damaged))?;
             let to = there.opened(&there_gate)?.to_indexed_ids().map_err(there.why(&there_gate, FailureKind::Damaged))?;
-            // What is written of the snapshots themselves is held back.
+            // The guard holds back the snapshot files.
             let done = from.copy(&to, &missing);
             self.go_on()?;
             if let Some(failed) = here_gate.failed().or_else(|| there_gate.failed()) {
                 return Err(storage_failed(failed));
             }
             done.map_err(self.why(&here_gate, FailureKind::Damaged))?;
-            // The library leaves out without a word what the index here lacks.
+            // The library silently skips blobs that are missing from the source index.
             let repository = there.opened(&there_gate)?;
             let trees = missing.iter().map(|snapshot| snapshot.tree).collect();
             there.judge(&there_gate, repository.check_with_trees(CheckOptions::default(), trees))?;
@@ -483,7 +488,7 @@ impl Engine for Restic {
             }
         }
         if let Some(newest) = newest {
-            // The node of the database may have only the last day of it, and all that comes from now on is brought from there.
+            // The database's node may have only the last day of the WAL. It ships all later files itself.
             let name = order.workload.rsplit('/').next().unwrap_or_default();
             let done = storage::logs::copy(&*self.storage, &*there.storage, name, newest, &self.counters.cancelled);
             self.go_on()?;

@@ -1,7 +1,8 @@
-//! Writes a snapshot, or parts of it, into a new directory.
+//! Restores a snapshot, or some of its paths, into a new directory.
 //!
-//! All of it is written into a directory there, each part checked against its SHA-256, and leaves that in the end: what has its
-//! name is whole. What cannot be restored is left out and named; the rest is not held up by it.
+//! Everything is written to a staging directory inside the target, with each blob verified against its SHA-256, and
+//! moved into place at the end. A file under its final name is therefore complete. Files that cannot be restored are
+//! skipped and reported, and do not stop the rest.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -25,22 +26,22 @@ use crate::restic::storage_failed;
 use crate::source::{Counters, Noted, unix_mode};
 use crate::storage::{Kind, Storage};
 
-/// Where all of it is until it is whole. A single step out of it costs less than a name of its own for each file.
+/// Name of the staging directory. One move out of it is cheaper than a temporary name for each file.
 const UNFINISHED: &str = ".optimus-restore";
-/// Files that are written at the same time.
+/// Number of threads that write files.
 const WRITERS: usize = 4;
-/// Files are given to a writer by the batch: so many of them, or so many bytes.
+/// Files are sent to writers in batches of this many files or `BATCH_BYTES` bytes.
 const BATCH_FILES: usize = 500;
 const BATCH_BYTES: u64 = 4 << 20;
-/// Batches that wait for a writer.
+/// Number of batches queued for the writers.
 const WAITING: usize = 2;
-/// Smaller files have one part, as a rule.
+/// Files up to this size normally consist of one blob.
 const SMALL: u64 = 512 << 10;
-/// Parts of a large file that are read at once.
+/// Number of blobs of a large file that are read at once.
 const TOGETHER: usize = 4;
-/// So much between two parts is read rather than asking twice.
+/// A gap of up to this size between two blobs is read as well, to save a request.
 const GAP: u64 = 16 << 10;
-/// What was written goes to the disk while the rest is read. Otherwise all of it would be waited for in the end.
+/// Interval of background syncs. They overlap disk writes with reading, so that the final sync is short.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
 pub fn kind_name(kind: &NodeType) -> &'static str {
@@ -55,7 +56,7 @@ pub fn kind_name(kind: &NodeType) -> &'static str {
     }
 }
 
-/// What is at a path of the snapshot with this top.
+/// Looks up `path` in the snapshot whose root tree is `top`.
 pub fn node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: &str) -> Result<Node, Failure> {
     let mut node = Node { node_type: NodeType::Dir, subtree: Some(top), ..Node::default() };
     for name in components(path)? {
@@ -81,13 +82,13 @@ fn components(path: &str) -> Result<Vec<OsString>, Failure> {
     Path::new(path).components().filter_map(name).collect()
 }
 
-/// Which of a snapshot's files somebody wants. Nothing asked for: all.
+/// The snapshot paths to restore. An empty list selects everything.
 struct Choice(Vec<PathBuf>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     Yes,
-    /// Something below it is.
+    /// Only something below this path is selected.
     Below,
     No,
 }
@@ -106,7 +107,7 @@ struct Plan<'a, S> {
     storage: &'a dyn Storage,
     choice: Choice,
     target: &'a Path,
-    /// Where everything is made.
+    /// The staging directory.
     unfinished: PathBuf,
     counters: &'a Counters,
     problems: Mutex<Noted>,
@@ -114,7 +115,7 @@ struct Plan<'a, S> {
 
 type Batch = Vec<(PathBuf, Node)>;
 
-/// Files on their way to a writer.
+/// Collects files into batches for the writers.
 struct Outbox {
     send: mpsc::SyncSender<Batch>,
     batch: Batch,
@@ -138,12 +139,12 @@ fn broke_down() -> Failure {
     Failure::new(FailureKind::Incomplete, "the restore broke down")
 }
 
-/// What waits until all files are there.
+/// Work that is deferred until all files are written.
 #[derive(Default)]
 struct Later {
-    /// From the top down, by their paths in the snapshot.
+    /// Directories whose attributes are still to be set, parents first, by snapshot path.
     dirs: Vec<(PathBuf, Metadata)>,
-    /// The first path of each file that has several, and the others.
+    /// First path of each hard-linked file, by device and inode. `links` holds the other paths.
     first: BTreeMap<(u64, u64), PathBuf>,
     links: Vec<(PathBuf, PathBuf)>,
 }
@@ -158,7 +159,7 @@ pub fn run<S: IndexedFull + Sync>(
     let began = Instant::now();
     let mut wanted = Vec::new();
     for path in &order.paths {
-        node(repository, top, path)?; // it must be there
+        node(repository, top, path)?; // fails if the path does not exist
         wanted.push(components(path)?.iter().collect::<PathBuf>());
     }
     if wanted.iter().any(|path| path.as_os_str().is_empty()) {
@@ -184,7 +185,7 @@ pub fn run<S: IndexedFull + Sync>(
         if order.durable {
             threads.spawn(move || {
                 while over.recv_timeout(FLUSH_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    let _ = File::open(target).map(syncfs); // the last time it must succeed
+                    let _ = File::open(target).map(syncfs); // only the final sync must succeed
                 }
             });
         }
@@ -201,11 +202,11 @@ pub fn run<S: IndexedFull + Sync>(
                 })
             })
             .collect();
-        drop(receive); // without writers nobody waits for one
+        drop(receive); // sends must fail, not block, if all writers die
         let mut outbox = Outbox { send, batch: vec![], bytes: 0 };
         let walked = plan.dir(&top, Path::new(""), &mut later, &mut outbox).and_then(|()| outbox.flush());
         drop(outbox);
-        // What one of them was at may be there in part.
+        // A writer that panicked may have left a partial file.
         let broken = writers.into_iter().filter_map(|writer| writer.join().err()).count();
         drop(written);
         if broken == 0 { walked } else { Err(broke_down()) }
@@ -223,7 +224,8 @@ pub fn run<S: IndexedFull + Sync>(
         plan.noted(&path, attributes(&path, meta, false));
     }
     if order.durable {
-        // It was opened before anything was written, so it knows of all that could not be, whoever was told that meanwhile.
+        // This descriptor was opened before any write, so `syncfs` reports every write error since then, even those
+        // already reported on other descriptors.
         plan.noted(target, syncfs(disk).map_err(io::Error::from));
     }
     let problems = plan.problems.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -231,7 +233,7 @@ pub fn run<S: IndexedFull + Sync>(
     problems.failure(&format!("of {files} could not be restored")).map_or(Ok(restored), Err)
 }
 
-/// Gives the target, open.
+/// Creates the target and staging directories. Returns the open target.
 fn make_target(target: &Path, unfinished: &Path) -> Result<File, Failure> {
     let make = || {
         DirBuilder::new().recursive(true).mode(0o700).create(target)?;
@@ -244,7 +246,7 @@ fn make_target(target: &Path, unfinished: &Path) -> Result<File, Failure> {
     make().map_err(|error| Failure::new(FailureKind::Refused, format!("cannot restore to {}: {error}", target.display())))
 }
 
-/// A name that stays in its directory, whoever wrote the repository.
+/// Whether a name cannot escape its directory. The repository's contents are not trusted.
 fn safe(name: &OsStr) -> bool {
     let bytes = name.as_bytes();
     !bytes.is_empty() && bytes != b"." && bytes != b".." && !bytes.iter().any(|b| matches!(b, b'/' | 0))
@@ -258,14 +260,15 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         }
     }
 
-    /// Ends all of it if nothing can be read any more: to find that out for each file takes for ever, and says less.
+    /// Aborts the restore if the storage is unreachable. Finding that out for each file would take very long and give a
+    /// worse error.
     fn check_storage(&self) {
         if let Err(error) = self.storage.read(Kind::Config, &Id::default()) {
             self.counters.give_up(storage_failed(error));
         }
     }
 
-    /// Gives all that was restored its name.
+    /// Moves everything from the staging directory into the target.
     fn finish(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.unfinished)? {
             let name = entry?.file_name();
@@ -274,7 +277,7 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         fs::remove_dir(&self.unfinished)
     }
 
-    /// Files and bytes that are wanted below a directory.
+    /// Counts the selected files and bytes below a directory.
     fn size(&self, tree: &TreeId, path: &Path) -> Result<(u64, u64), Failure> {
         let (mut files, mut bytes) = (0, 0);
         for node in children(self.repository, tree)? {
@@ -292,7 +295,7 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         Ok((files, bytes))
     }
 
-    /// Makes what is in a directory, but for files, which are given to a writer.
+    /// Restores a directory's entries. Regular files are sent to the writers.
     fn dir(&self, tree: &TreeId, path: &Path, later: &mut Later, outbox: &mut Outbox) -> Result<(), Failure> {
         let nodes = match children(self.repository, tree) {
             Ok(nodes) => nodes,
@@ -352,8 +355,8 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         }
     }
 
-    /// Parts of files; those that lie side by side in the repository are asked for at once. One that is missing here is to be read by
-    /// itself, which tells what is wrong with it.
+    /// Reads blobs, fetching adjacent ones in one request. A blob missing from the result must be read on its own,
+    /// which yields the error.
     fn read<'p>(&self, parts: impl Iterator<Item = &'p DataId>, opener: &mut Opener) -> BTreeMap<Id, Vec<u8>> {
         let mut places: Vec<_> = parts.filter_map(|part| Some((**part, self.repository.get_index_entry(part).ok()?))).collect();
         places.sort_by_key(|(_, at)| (at.pack, at.location.offset));
@@ -387,7 +390,7 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         let written = self.content(file, node, known, opener).and_then(|()| attributes(path, &node.meta, false));
         self.counters.files.fetch_add(1, Ordering::Relaxed);
-        written.or_else(|error| fs::remove_file(path).and(Err(error))) // it is not whole
+        written.or_else(|error| fs::remove_file(path).and(Err(error))) // the file is incomplete
     }
 
     fn content(&self, mut file: File, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut Opener) -> io::Result<()> {
@@ -431,16 +434,16 @@ fn special(path: &Path, node: &Node) -> io::Result<()> {
         NodeType::Fifo => make(FileType::Fifo, 0)?,
         NodeType::Dev { device } => make(FileType::BlockDevice, *device)?,
         NodeType::Chardev { device } => make(FileType::CharacterDevice, *device)?,
-        // Whoever listened on it makes it again.
+        // The process that listens on a socket recreates it.
         NodeType::Socket => return Ok(()),
         NodeType::File | NodeType::Dir => return Err(io::Error::other("its content is lost")),
     }
     attributes(path, &node.meta, link)
 }
 
-/// Owner, permissions, extended attributes and times, in the order in which none undoes another.
+/// Sets owner, permissions, extended attributes and times, in an order in which no step undoes another.
 fn attributes(path: &Path, meta: &Metadata, link: bool) -> io::Result<()> {
-    // Only root gives files away; whoever else restores owns them.
+    // Only root can change the owner. Other users own the files they restore.
     if rustix::process::geteuid().is_root() {
         lchown(path, meta.uid, meta.gid)?;
     }
@@ -477,7 +480,7 @@ mod tests {
         let (tell, told) = mpsc::channel();
         std::thread::spawn(move || {
             let order = Restore { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
-            let _ = tell.send(open(&repository, storage).and_then(|engine| engine.restore(&order))); // nobody waits any more
+            let _ = tell.send(open(&repository, storage).and_then(|engine| engine.restore(&order))); // the test may have timed out
         });
         let failed = told.recv_timeout(Duration::from_secs(60)).unwrap().unwrap_err();
         assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");

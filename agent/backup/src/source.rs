@@ -1,4 +1,5 @@
-//! What is backed up: opens what is found in directories, tells what it is, and counts what could not be read.
+//! Access to backup sources: opens files safely, describes them as snapshot nodes, and records those that could not be
+//! read.
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -18,17 +19,17 @@ use rustic_core::repofile::{self, Node, NodeType};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, openat, openat2, readlinkat};
 use xattr::FileExt as _;
 
-/// Some file systems tell whole seconds, a few only every other one: what changes twice in one of them has the same time.
+/// Some file systems have a timestamp granularity of one or even two seconds, so two changes can share a timestamp.
 const COARSE: Duration = Duration::from_secs(2);
 
-/// The year 1. A directory with a time before the year 0 cannot be read by restic, and some file systems take any time.
+/// Start of the year 1. restic cannot read a tree with a time before the year 0, and some file systems accept any time.
 const FIRST: i64 = -62_135_596_800;
 
-/// Files, counted and partly named.
+/// A count of files that had an error, with details for the first few.
 #[derive(Debug, Default)]
 pub struct Noted {
     pub count: u64,
-    /// The first few.
+    /// The first `PROBLEMS_MAX` errors.
     pub named: Vec<Problem>,
 }
 
@@ -40,7 +41,8 @@ impl Noted {
         }
     }
 
-    /// What the work fails with if there are any, to which the same happened.
+    /// Converts the errors to a failure, or `None` if there are none. `happened` describes what went wrong with the
+    /// files.
     pub(crate) fn failure(self, happened: &str) -> Option<Failure> {
         let first = self.named.first()?;
         let files = if self.count == 1 { "1 file".to_owned() } else { format!("{} files", self.count) };
@@ -49,13 +51,13 @@ impl Noted {
     }
 }
 
-/// What one pass could not have, beside what was deleted since it was listed.
+/// Files that one pass could not read, not counting those deleted since they were listed.
 #[derive(Debug, Default)]
 pub struct LeftOut {
     pub problems: Noted,
-    /// The same of those that may be missing.
+    /// Errors below paths where missing files are tolerated.
     pub missed: Noted,
-    /// Became others, or shorter, while they were read. Another pass may be luckier.
+    /// Files that were replaced or truncated while being read. Another pass may succeed.
     pub changed: Noted,
 }
 
@@ -70,14 +72,14 @@ impl LeftOut {
     }
 }
 
-/// How far the work is. The present pass counts on from the one before.
+/// Progress counters and cancellation state of a task. Counts accumulate across passes.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub files: AtomicU64,
     pub bytes: AtomicU64,
-    /// 0: not known.
+    /// 0 if unknown.
     pub total_bytes: AtomicU64,
-    /// Somebody wants it to end, or it has to.
+    /// Set when the task is cancelled or aborted.
     pub cancelled: Arc<AtomicBool>,
     given_up: OnceLock<Failure>,
 }
@@ -87,20 +89,20 @@ impl Counters {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    /// Has the work end, as it cannot be done any more.
+    /// Aborts the task because it cannot continue.
     pub fn give_up(&self, why: Failure) {
-        let _ = self.given_up.set(why); // the first reason counts
+        let _ = self.given_up.set(why); // the first reason wins
         self.cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// Why it had to end. None: somebody wanted that, or it did not.
+    /// Returns the reason for an abort. `None` if the task was cancelled on request or is still running.
     pub fn given_up(&self) -> Option<Failure> {
         self.given_up.get().cloned()
     }
 }
 
-/// A source that is open. What is in it is reached from here and by names alone: we may read everything, and a link that takes
-/// the place of a directory while we walk must not lead us out of it.
+/// The open root directory of a source. Everything in it is opened relative to this handle, without following symlinks:
+/// this process can read any file, so a symlink that replaces a directory during the walk must not lead outside.
 pub(crate) struct Top {
     pub dir: File,
 }
@@ -110,7 +112,8 @@ impl Top {
         Ok(Top { dir: File::open(path)? })
     }
 
-    /// A volume, whose way is the agent's own; or a directory of the host, to which no link may lead.
+    /// Opens a source. A volume's path is trusted because the agent controls it. A host directory's path must not
+    /// contain symlinks.
     pub fn of(source: &Source) -> io::Result<Self> {
         if directory::path_of(&source.name).is_none() {
             return Top::new(&source.path);
@@ -126,23 +129,23 @@ impl Top {
     }
 }
 
-/// Something else is where a directory was, or a file.
+/// Whether the error means that a directory or file was replaced by something else.
 pub(crate) fn is_moved(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     code == Some(rustix::io::Errno::LOOP.raw_os_error()) || code == Some(rustix::io::Errno::NOTDIR.raw_os_error())
 }
 
-/// A path that means an open file, whatever became of its name.
+/// Returns a `/proc/self/fd` path that refers to an open file even if it was renamed or deleted.
 pub(crate) fn by_number(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Opens what is in a directory, and tells what it is. Files can be read.
+/// Opens a directory entry and describes it. Regular files are opened for reading.
 pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File, Node)> {
     let open = |flags| openat(dir, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(io::Error::from);
     let reading = OFlags::RDONLY | OFlags::NONBLOCK;
     let found = match is_file {
-        // Reading for a backup is no use of the file. Only its owner may say so.
+        // A backup should not update atime. Only the file's owner may use `O_NOATIME`.
         true => open(reading | OFlags::NOATIME)
             .or_else(|error| if error.kind() == io::ErrorKind::PermissionDenied { open(reading) } else { Err(error) })?,
         false => open(OFlags::PATH)?,
@@ -152,7 +155,7 @@ pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File,
     if node.is_file() == is_file { Ok((found, node)) } else { Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became another")) }
 }
 
-/// What the snapshot says of something that is open, be it for reading or only to be looked at.
+/// Builds the snapshot node for a file that is open for reading or with `O_PATH`.
 pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Result<Node> {
     let meta = found.metadata()?;
     let mtime = time(meta.mtime(), meta.mtime_nsec());
@@ -169,16 +172,16 @@ pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Res
         links: if meta.is_dir() { 0 } else { meta.nlink() },
         ..repofile::Metadata::default()
     };
-    // A link has none that would matter.
+    // Symlinks have no relevant extended attributes.
     let attributes = if meta.is_symlink() { vec![] } else { attributes(found, is_readable)? };
     if !attributes.is_empty() {
-        // Its type has no public name.
+        // rustic_core does not export this field's type.
         shown.extended_attributes = serde_json::from_value(attributes.into())?;
     }
     Ok(Node::new_node(name, node_type(found, &meta)?, shown))
 }
 
-/// Whether something is as it was when it was stored, but for what its directory says of it. Each change shows in the times.
+/// Whether a file is unchanged since it was stored, judging by `stat` alone. Every change updates its timestamps.
 pub(crate) fn is_as_before(before: &Node, now: &Stat) -> bool {
     let repofile::Metadata { mode, mtime, ctime, inode, .. } = before.meta;
     let size = if before.is_file() { u64::try_from(now.st_size).ok() } else { Some(before.meta.size) };
@@ -188,17 +191,17 @@ pub(crate) fn is_as_before(before: &Node, now: &Stat) -> bool {
         && (inode, Some(before.meta.size), mode) == (now.st_ino, size, Some(go_mode(now.st_mode)))
 }
 
-/// When something changed last, also without a change of its content.
+/// Returns the ctime, which also reflects metadata changes.
 pub(crate) fn changed_at(now: &Stat) -> Option<Timestamp> {
     time(now.st_ctime, now.st_ctime_nsec)
 }
 
-/// Whether each change since `before` shows in the time of the last one.
+/// Whether `changed_at` is old enough that any change after `before` would give a different ctime.
 pub(crate) fn is_settled(changed_at: Option<Timestamp>, before: Timestamp) -> bool {
     changed_at.is_some_and(|at| at < if at.subsec_nanosecond() == 0 { before - COARSE } else { before })
 }
 
-/// None: the format has no such time.
+/// Returns `None` if the format cannot represent the time.
 fn time(seconds: i64, nanoseconds: impl TryInto<i32>) -> Option<Timestamp> {
     Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok().filter(|at| at.as_second() >= FIRST)
 }
@@ -216,8 +219,8 @@ fn node_type(found: &File, meta: &Metadata) -> io::Result<NodeType> {
     })
 }
 
-/// The attributes of a file, access control lists among them, as the format has them. What cannot be read has them by its path only,
-/// which takes longer to look up.
+/// Reads a file's extended attributes, including ACLs, in restic's format. A file that is not open for reading is
+/// accessed by path, which is slower.
 fn attributes(found: &File, is_readable: bool) -> io::Result<Vec<serde_json::Value>> {
     let path = (!is_readable).then(|| by_number(found));
     let names = match path.as_ref().map_or_else(|| found.list_xattr(), xattr::list_deref) {
@@ -227,14 +230,15 @@ fn attributes(found: &File, is_readable: bool) -> io::Result<Vec<serde_json::Val
     let mut attributes = Vec::new();
     for name in names {
         let value = path.as_ref().map_or_else(|| found.get_xattr(&name), |path| xattr::get_deref(path, &name));
-        let Some(value) = value? else { continue }; // removed meanwhile
+        let Some(value) = value? else { continue }; // removed in the meantime
         let value = base64::engine::general_purpose::STANDARD.encode(value);
         attributes.push(serde_json::json!({ "name": String::from_utf8_lossy(name.as_bytes()), "value": value }));
     }
     Ok(attributes)
 }
 
-/// The format has the mode as Go does: permissions as usual, everything else at other places.
+/// Converts a Unix mode to Go's encoding, which the format uses. The permission bits are the same, and all others
+/// differ.
 fn go_mode(mode: u32) -> u32 {
     let kind = FileType::from_raw_mode(mode);
     let is_device = matches!(kind, FileType::BlockDevice | FileType::CharacterDevice);
@@ -252,7 +256,7 @@ fn go_mode(mode: u32) -> u32 {
     bits.iter().filter(|(set, _)| *set).fold(mode & 0o777, |mode, (_, bit)| mode | bit)
 }
 
-/// The permissions of a Go mode, with set-user-id and the like.
+/// Extracts the Unix permissions from a Go mode, including setuid, setgid and the sticky bit.
 pub fn unix_mode(mode: u32) -> u32 {
     let bits = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
     bits.iter().filter(|(go, _)| mode & go != 0).fold(mode & 0o777, |mode, (_, bit)| mode | bit)

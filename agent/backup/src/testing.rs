@@ -1,4 +1,4 @@
-//! What tests of several modules need.
+//! Test helpers shared by several modules.
 
 use std::fmt::{self, Debug, Formatter};
 use std::io;
@@ -20,7 +20,7 @@ pub fn open(repository: &Path, storage: Arc<dyn Storage>) -> Result<Restic, Fail
     Restic::open(&at, storage, true, Arc::default())
 }
 
-/// Backs a directory up as `/data`.
+/// Backs up a directory as `/data`.
 pub fn back_up(data: PathBuf, repository: &Path, storage: Arc<dyn Storage>, freeze: Option<Freeze>) -> Result<Made, Failure> {
     open(repository, storage)?.backup(&Backup {
         id: String::new(),
@@ -41,13 +41,12 @@ struct Watched<F> {
     list: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
-/// A repository in a directory, where somebody hears of each file before it is written, or read in part. He may hold that up, or
-/// break down.
+/// Local storage that calls `hook` before each write or partial read. The hook may block or panic.
 pub fn watched(directory: &Path, hear: impl Fn(Kind) + Send + Sync + 'static) -> Arc<dyn Storage> {
     Arc::new(Watched { there: Local::new(directory), hear, list: None })
 }
 
-/// One where somebody is called before a log is listed, and may hold that up.
+/// Local storage that calls `list` before listing a WAL archive. The hook may block.
 pub fn slow_to_list(directory: &Path, list: impl Fn() + Send + Sync + 'static) -> Arc<dyn Storage> {
     Arc::new(Watched { there: Local::new(directory), hear: |_: Kind| (), list: Some(Box::new(list)) })
 }

@@ -1,6 +1,6 @@
-//! The process that does one job: reads it from standard input, says on standard output how it goes.
+//! Entry points of the backup worker process. It reads one job from stdin and reports progress on stdout.
 //!
-//! It ends when it is done, and also when its input ends, as whoever asked is gone then.
+//! The worker exits when the job is done, or when stdin closes, which means that the requester is gone.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -22,52 +22,52 @@ use crate::sqlite;
 use crate::storage::{keeper, logs, ship};
 use crate::wal;
 
-/// With this before its argument, the verb [`WORKER`] comes to [`thaw`] instead of [`run`].
+/// Flag that makes the [`WORKER`] command call [`thaw`] instead of [`run`].
 pub const THAW: &str = "--thaw";
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// A log is cleared so often of what others of its files hold as well.
+/// Interval at which redundant files are removed from a WAL archive.
 const CLEAR_EVERY: Duration = Duration::from_secs(600);
-/// Larger pieces of memory are mapped each by itself, and are the kernel's again once they are free.
+/// Allocations of at least this size get their own mapping, which returns to the kernel when freed.
 #[cfg(target_env = "gnu")]
 const MAPPED_FROM: i32 = 1 << 20;
-/// So much free memory is kept at hand between the smaller ones.
+/// Amount of free heap memory that is kept for smaller allocations.
 #[cfg(target_env = "gnu")]
 const FREE_MAX: i32 = 4 << 20;
 
-/// This program again, to thaw what this process froze.
+/// Returns the command that runs this binary as the thaw helper.
 pub(crate) fn thaw_helper() -> Command {
     let mut helper = Command::new("/proc/self/exe");
     helper.args([WORKER, THAW]);
     helper
 }
 
-/// Thaws the groups that `switches` names, in JSON, once standard input ends.
+/// Thaws the cgroups listed in `switches` (JSON) once stdin closes.
 ///
 /// # Errors
-/// When it is no such JSON, or a group cannot be thawed.
+/// Fails if the JSON is invalid or a cgroup cannot be thawed.
 pub fn thaw(switches: &str) -> io::Result<()> {
     let switches: Vec<FreezeSwitch> = serde_json::from_str(switches)?;
     freeze::thaw_at_end(&switches)
 }
 
-/// Lets somebody into the repository in `directory`: he asks on standard input, and standard output answers.
+/// Serves the repository in `directory` to one client over stdin and stdout.
 ///
 /// # Errors
-/// When he breaks off, or is none of ours.
+/// Fails if the client breaks off or sends an invalid message.
 pub fn keep(directory: &Path) -> io::Result<()> {
     keeper::serve(directory, BufReader::new(io::stdin().lock()), io::stdout().lock())
 }
 
 fn say(line: &impl Serialize) {
     let mut out = io::stdout().lock();
-    // Whoever listened is gone: the input has ended as well.
+    // If the reader is gone, stdin has closed too.
     let _ = serde_json::to_writer(&mut out, line).map_err(io::Error::from).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
 }
 
-/// Sees to a log, as the first line of standard input says, until that ends.
+/// Follows or ships a WAL, as the first line of stdin specifies, until stdin closes.
 ///
 /// # Errors
-/// When the line cannot be read.
+/// Fails if that line cannot be read.
 pub fn follow() -> io::Result<()> {
     let mut line = zeroize::Zeroizing::new(String::new());
     io::stdin().lock().read_line(&mut line)?;
@@ -80,7 +80,7 @@ pub fn follow() -> io::Result<()> {
         std::thread::spawn(move || {
             loop {
                 std::thread::sleep(CLEAR_EVERY);
-                let _ = logs::clear(&log, Timestamp(0)); // it is tried again
+                let _ = logs::clear(&log, Timestamp(0)); // retried next time
             }
         });
     }
@@ -92,7 +92,7 @@ pub fn follow() -> io::Result<()> {
     Ok(())
 }
 
-/// Sets it when standard input ends. Nothing more is to come but that.
+/// Sets the flag when stdin closes. No other input is expected.
 fn set_at_end(over: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
@@ -100,17 +100,18 @@ fn set_at_end(over: Arc<AtomicBool>) {
     });
 }
 
-/// By itself glibc soon takes large pieces for what it should keep: they end up between what lasts, and none is given back.
+/// Fixes glibc's malloc thresholds. By default glibc soon serves large buffers from the heap, where they end up between
+/// long-lived allocations and are never returned.
 fn give_memory_back() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: plain mallopt(3), while there is one thread. If it is refused, all goes on with more memory.
+    // SAFETY: plain mallopt(3), called while there is only one thread. If it fails, the worker just uses more memory.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_FROM);
         libc::mallopt(libc::M_TRIM_THRESHOLD, FREE_MAX);
     }
 }
 
-/// Does the job on standard input. True: it was done.
+/// Runs the job on stdin. Returns true on success.
 pub fn run() -> bool {
     give_memory_back();
     let mut line = zeroize::Zeroizing::new(String::new());
@@ -154,12 +155,12 @@ fn with_progress(job: &Job) -> Result<Answer, Failure> {
             .map(|files| Answer::Shipped { files })
             .map_err(|error| Failure::new(FailureKind::Storage, format!("its log cannot be kept in {}: {error}", order.log.display()))),
         task => {
-            // Only a backup makes a repository.
+            // Only a backup may create a repository.
             let create = matches!(task, Task::Backup(order) if order.may_create);
             Restic::at(&job.repository, create, counters).and_then(|engine| perform(&engine, task))
         }
     };
     drop(done);
-    let _ = telling.join(); // it only tells
+    let _ = telling.join(); // it only reports progress
     outcome
 }

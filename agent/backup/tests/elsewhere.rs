@@ -1,4 +1,4 @@
-//! Repositories that are not on a disk of this host: in a bucket, and on another node. restic reads them all.
+//! Tests of remote repositories, in a bucket and on another node. restic must be able to read them all.
 #![allow(clippy::unwrap_used)]
 
 #[path = "elsewhere/bucket.rs"]
@@ -51,7 +51,7 @@ fn a_bucket_behind_a_bad_way_gets_whole_files_that_restic_reads() {
     let ours = world.dir.path().join("ours");
     open(&at).restore(&restore(&second.snapshot, &ours)).unwrap();
     assert_same(&world.data, &ours.join("data"));
-    // Of four requests, one fails for sure.
+    // At least one request in four fails.
     let after = faults.load(Ordering::Relaxed);
     assert!(after - before < 100, "{before} and {after} faults: directories and small files are asked for one by one");
     let before = open(&at).usage().unwrap();
@@ -66,7 +66,7 @@ fn a_bucket_behind_a_bad_way_gets_whole_files_that_restic_reads() {
 #[test]
 fn a_wrong_key_or_bucket_is_named_at_once_and_a_second_repository_is_not_begun() {
     let (world, server) = (World::new(), Server::new());
-    // Its first answer takes the server itself some seconds.
+    // The server takes some seconds for its first response.
     let storage = storage::open(&server.at(server.endpoint()).site).unwrap();
     assert_eq!(storage.list(Kind::Config).unwrap(), []);
     let began = Instant::now();
@@ -107,10 +107,10 @@ fn files_of_a_log_come_back_from_a_bucket_with_their_times() {
     assert_eq!(storage.log("db").unwrap(), files);
 }
 
-/// Tells [`process_of_its_own`] to work.
+/// Environment variable that makes [`process_of_its_own`] act as a worker.
 const WORKS: &str = "OPTIMUS_TEST_BACKUP_WORKER";
 
-/// Not a test but a worker, which does the job on its standard input.
+/// Not a test: the worker process that runs the job on its stdin.
 #[test]
 fn process_of_its_own() {
     if env::var_os(WORKS).is_some() {
@@ -118,14 +118,14 @@ fn process_of_its_own() {
     }
 }
 
-/// What a worker fails with, which is gone then.
+/// Runs a job in a worker process and returns its failure after the process has exited.
 fn failure_of(repository: Repository, task: Task) -> Failure {
     let mut worker = Command::new(env::current_exe().unwrap());
     worker.args(["--exact", "process_of_its_own", "--nocapture"]).env(WORKS, "").stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut worker = worker.spawn().unwrap();
     let mut input = worker.stdin.take().unwrap();
     writeln!(input, "{}", serde_json::to_string(&Job { repository, task }).unwrap()).unwrap();
-    let said = String::from_utf8(worker.wait_with_output().unwrap().stdout).unwrap(); // its input stays open until here
+    let said = String::from_utf8(worker.wait_with_output().unwrap().stdout).unwrap(); // its stdin stays open until here
     let last = said.lines().last().and_then(|line| serde_json::from_str(&line[line.find('{')?..]).ok());
     let Some(Line::Failed(failure)) = last else { panic!("{said}") };
     failure
@@ -151,7 +151,7 @@ fn keys_that_are_revoked_under_way_are_named_and_with_good_ones_all_goes_on() {
     assert!(refused.kind == FailureKind::Storage && refused.message.contains("are the keys right"), "{refused}");
     assert!(!target.join("data").exists(), "what is not whole has no name");
 
-    open(&at).forget(&[], Span(0)).unwrap(); // which nobody else may have a lock for
+    open(&at).forget(&[], Span(0)).unwrap(); // needs the exclusive lock
     assert!(server.restic(&["check", "--read-data"]).contains("no errors were found"));
     fs::remove_dir_all(&target).unwrap();
     open(&at).restore(&restore(&made.snapshot, &target)).unwrap();
@@ -183,7 +183,7 @@ fn snapshots_are_copied_once_and_only_whole_ones() {
     server.restic(&["restore", &both[1].snapshot, "--target", out.to_str().unwrap()]);
     assert_same(&world.data, &out.join("data"));
 
-    // The library would copy what is left of a repository that lacks something, and say nothing.
+    // The library would silently copy an incomplete snapshot.
     fs::write(world.data.join("new"), noise(9, 2_000_000)).unwrap();
     let before = files_below(&world.repo.join("index"));
     snapshots.push(world.open().backup(&world.order()).unwrap().snapshot);
@@ -196,12 +196,12 @@ fn snapshots_are_copied_once_and_only_whole_ones() {
 #[derive(Default)]
 struct Ways {
     opened: AtomicUsize,
-    /// They carry nothing any more. Who asks for one is told this: a byte, and why there is none.
+    /// If set, open connections are cut, and new ones get this reply: a status byte and the reason.
     shut: Mutex<Option<Vec<u8>>>,
 }
 
-/// What the agents and a server are between two workers: here a socket, whose connections break when they have carried so
-/// many bytes.
+/// Stands in for the agents and the server between two workers: a socket whose connections break after carrying a
+/// number of bytes.
 fn way_to_keeper(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Ways> {
     struct Breaks(UnixStream, usize, Arc<Ways>);
     impl Read for Breaks {
@@ -221,7 +221,7 @@ fn way_to_keeper(socket: &Path, directory: &Path, breaks_after: usize) -> Arc<Wa
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let (mut stream, directory, ways) = (stream.unwrap(), directory.clone(), shared.clone());
-            // Each lives longer than the one before, so that also the largest file gets through.
+            // Each connection lasts longer than the previous one, so that the largest file eventually gets through.
             let life = breaks_after.saturating_mul(ways.opened.fetch_add(1, Ordering::Relaxed) + 1);
             std::thread::spawn(move || {
                 let shut = ways.shut.lock().unwrap().clone();
@@ -263,8 +263,8 @@ fn a_way_that_breaks_again_and_again_brings_all_of_it_to_the_other_node() {
     assert!(world.restic(&["check", "--read-data"]).contains("no errors were found"));
 }
 
-/// Who keeps the repository takes nothing more in the middle of a backup, for this reason: the disk is full, or the ways there are shut and
-/// begin with this byte. Once that is mended all goes on, and nothing was lost.
+/// Checks that a backup fails with `reason` when the hosting node stops accepting data midway: its disk is full, or
+/// connections are refused with the status byte `shut`. After `repair`, backups resume and nothing is lost.
 fn refuses(world: &mut World, (at, directory, ways): Kept, shut: Option<u8>, reason: &str, mend: impl FnOnce()) {
     world.fill();
     let first = open(&at).backup(&world.order()).unwrap();
@@ -318,7 +318,7 @@ fn who_is_not_let_in_any_more_is_told_why_and_does_not_go_on_asking() {
     });
 }
 
-/// A minute, in which it may come back.
+/// The client retries for about a minute, in case the node comes back.
 #[test]
 fn a_keeper_that_is_gone_is_waited_for_and_then_named() {
     let mut world = World::new();
@@ -343,7 +343,7 @@ fn a_node_that_was_broken_into_removes_and_changes_nothing_of_what_another_keeps
     assert!(open(&at).forget(std::slice::from_ref(&made.snapshot), Span(0)).is_err(), "old backups are removed by the keeper only");
     assert_eq!(files_below(&directory).into_iter().map(|file| (fs::read(&file).unwrap(), file)).collect::<Vec<_>>(), before);
 
-    // The keeper itself removes them, and has all of it for a week, however soon somebody wants it gone.
+    // The hosting node can prune, but keeps the removed data for a week whatever hold is requested.
     fs::remove_file(world.data.join("random")).unwrap();
     open(&at).backup(&world.order()).unwrap();
     let keeper = Repository { site: Site::Kept(directory.clone()), ..at };

@@ -1,6 +1,7 @@
-//! What we write, plain restic checks, lists and restores; and what went wrong with the engine alone does not with ours.
+//! Checks that plain restic can check, list and restore our repositories, and that the library's known defects do not
+//! affect them.
 //!
-//! The numbers are those of the defects in ADR 0055.
+//! Defect numbers refer to ADR 0055.
 #![allow(clippy::unwrap_used)]
 
 #[path = "repository/support.rs"]
@@ -36,7 +37,7 @@ fn restic_checks_lists_and_restores_what_we_write_byte_for_byte() {
     world.restic(&["restore", "latest", "--target", out.to_str().unwrap()]);
     assert_same(&world.data, &out.join("data"));
 
-    // A second snapshot stores only what is new, and both can be had back, by us too.
+    // A second snapshot stores only new data, and our own restore works too.
     fs::write(world.data.join("log"), "another line\n").unwrap();
     let second = world.open().backup(&world.order()).unwrap();
     assert!(second.stored_bytes < 20_000, "{second:?}");
@@ -81,7 +82,7 @@ fn the_recovery_key_and_restic_are_enough() {
     assert_same(&world.data, &out.join("data"));
 }
 
-/// Defects 1 and 11: a listing that fails, or a repository that lacks something, must not look like one without snapshots.
+/// Defects 1 and 11: a failed listing or an incomplete repository must not look like one without snapshots.
 #[test]
 fn a_prune_that_cannot_see_everything_removes_nothing() {
     let world = World::new();
@@ -90,7 +91,7 @@ fn a_prune_that_cannot_see_everything_removes_nothing() {
     fs::remove_file(world.data.join("random")).unwrap();
     world.open().backup(&world.order()).unwrap();
     let before = files_below(&world.repo);
-    // Root reads everything; a file in place of the directory is as unreadable.
+    // Root ignores permissions, so replace the directory with a file to make it unreadable.
     let (snapshots, aside) = (world.repo.join("snapshots"), world.repo.join("aside"));
     fs::rename(&snapshots, &aside).unwrap();
     fs::write(&snapshots, "").unwrap();
@@ -98,7 +99,7 @@ fn a_prune_that_cannot_see_everything_removes_nothing() {
     assert_eq!(failed.kind, FailureKind::Storage, "{failed}");
     fs::remove_file(&snapshots).unwrap();
     fs::rename(&aside, &snapshots).unwrap();
-    // An index that is gone: data would count as unknown.
+    // With an index missing, its data would appear unreferenced.
     let index = files_below(&world.repo.join("index")).remove(0);
     let kept = fs::read(&index).unwrap();
     fs::remove_file(&index).unwrap();
@@ -129,11 +130,11 @@ fn what_no_snapshot_needs_is_held_for_a_while_and_then_removed() {
     world.restic(&["check", "--read-data"]);
     let restored = world.restored(&second.snapshot).unwrap();
     assert_same(&world.data, &restored.join("data"));
-    // The last one: its data stays, as a prune without a snapshot would remove everything.
+    // The last snapshot's data stays, because a prune without snapshots would remove everything.
     let packs = files_below(&world.repo.join("data"));
     world.open().forget(&[second.snapshot], Span(0)).unwrap();
     assert_eq!((files_below(&world.repo.join("data")), world.open().snapshots().unwrap().len()), (packs.clone(), 0));
-    // Unless somebody says that none is to stay. It is held as that of others is.
+    // With `last` the data is removed too, after the usual hold.
     world.open().let_go(&[], Span::secs(3600), true).unwrap();
     assert_eq!(files_below(&world.repo.join("data")), packs);
     world.open().let_go(&[], Span(0), true).unwrap();
@@ -143,7 +144,7 @@ fn what_no_snapshot_needs_is_held_for_a_while_and_then_removed() {
     world.restic(&["check", "--read-data"]);
 }
 
-/// It is in no index until a removal marks it, and the next one forgets how large it is.
+/// The pack is unindexed until one prune marks it, and the next prune loses its size.
 #[test]
 fn what_a_killed_backup_left_is_held_and_removed_and_stops_nothing_meanwhile() {
     let (world, hold) = (World::new(), Span::secs(3600));
@@ -165,12 +166,12 @@ fn what_a_killed_backup_left_is_held_and_removed_and_stops_nothing_meanwhile() {
     world.restic(&["check", "--read-data"]);
 }
 
-/// Defect 2: a file that cannot be read fails the backup, and leaves no snapshot.
+/// Defect 2: an unreadable file fails the backup and leaves no snapshot.
 #[test]
 fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     let world = World::new();
     world.fill();
-    // Root reads everything that has a path, but paths have a greatest length.
+    // Root can read anything, so use a path that exceeds the maximum length.
     let deep = "import os\nfor name in ['deep'] + 20 * ['0' * 250]: os.mkdir(name); os.chdir(name)";
     assert!(Command::new("python3").args(["-c", deep]).current_dir(&world.data).status().unwrap().success());
     let mut order = world.order();
@@ -178,7 +179,7 @@ fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");
     assert!(!failed.problems.is_empty() && failed.message.contains("/deep/"), "{failed:?}");
     assert_eq!(world.open().snapshots().unwrap(), []);
-    // Unless the policy lets just that be missing.
+    // The backup succeeds if the policy tolerates that path.
     order.tolerate = vec!["/data/dee".into()];
     assert!(world.open().backup(&order).is_err(), "a directory is not the beginning of a name");
     order.tolerate = vec!["/data/deep".into()];
@@ -193,7 +194,7 @@ fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     world.open().backup(&world.order()).unwrap();
 }
 
-/// Defect 3: one flipped bit costs one file at most, is found by a check, and nothing breaks down.
+/// Defect 3: a flipped bit loses at most one file, is found by a check and causes no crash.
 #[test]
 fn a_flipped_bit_costs_one_file_and_is_found() {
     let world = World::new();
@@ -242,7 +243,7 @@ fn a_flipped_bit_in_an_index_is_said_and_hides_nothing_once_it_is_back() {
     assert_same(&world.data, &world.restored(&made.snapshot).unwrap().join("data"));
 }
 
-/// Defect 10: they may store the same twice, and nothing else.
+/// Defect 10: concurrent backups may store data twice, but do no other harm.
 #[test]
 fn several_at_once_on_one_repository_harm_nothing() {
     let world = World::new();
@@ -262,7 +263,7 @@ fn several_at_once_on_one_repository_harm_nothing() {
     assert!(world.restic(&["check", "--read-data"]).contains("no errors were found"));
 }
 
-/// Defects 4 and 9: a full disk is an error with a name, and once there is room all goes on.
+/// Defects 4 and 9: a full disk gives a clear error, and backups resume once there is space.
 #[test]
 fn a_full_disk_is_said_and_harms_nothing() {
     let world = World::new();
@@ -282,7 +283,7 @@ fn a_full_disk_is_said_and_harms_nothing() {
     assert!(!files_below(&repo).iter().any(|f| f.to_string_lossy().contains("-tmp-")));
     small.grow(32);
     at(&repo).unwrap().backup(&world.order()).unwrap();
-    // And the other way round.
+    // Now restore to a full disk.
     let made = world.open().backup(&world.order()).unwrap();
     small.grow(9);
     let target = small.path().join("out");
@@ -305,7 +306,7 @@ fn a_cancelled_backup_leaves_nothing_but_data_that_may_go() {
     world.restic(&["check", "--read-data"]);
 }
 
-/// Its worker was killed when it had done all but say so, or its agent was cut off for too long.
+/// The worker was killed just before it reported success, or its agent was disconnected for too long.
 #[test]
 fn the_snapshot_of_a_run_that_counts_as_failed_goes_with_the_next_backup_or_removal() {
     let world = World::new();
@@ -328,7 +329,7 @@ fn the_snapshot_of_a_run_that_counts_as_failed_goes_with_the_next_backup_or_remo
     assert!(world.restic(&["check", "--read-data"]).contains("no errors were found"));
 }
 
-/// Defect 12: what was changed and has its old size and time is read again, and never taken for the same.
+/// Defect 12: a changed file with its old size and mtime is read again.
 #[test]
 fn a_file_that_changed_without_a_trace_is_stored_anew() {
     let world = World::new();
@@ -359,7 +360,8 @@ fn what_is_excluded_is_left_out_and_its_directory_is_there() {
     assert!(!restored.join("core").exists());
 }
 
-/// Only what changed is read while a workload stands still; that includes a page whose second change shows in no time.
+/// Only changed files are read during the freeze. That includes a page whose second change does not update its
+/// timestamps.
 #[test]
 fn what_changes_until_a_workload_stands_still_is_in_its_backup() {
     let world = World::new();
@@ -459,7 +461,7 @@ fn a_repository_that_was_there_is_not_made_anew_where_its_disk_is_gone() {
     assert!(missing.message.contains("mounted"), "{missing}");
 }
 
-/// Logs grow, and files are replaced, while they are read.
+/// Logs grow and files are replaced while they are read.
 #[test]
 fn a_directory_that_is_written_to_is_backed_up_all_the_same() {
     let world = World::new();
@@ -487,7 +489,7 @@ fn a_directory_that_is_written_to_is_backed_up_all_the_same() {
     assert!(log.lines().enumerate().all(|(n, line)| format!("line {}", n + 1).starts_with(line)), "a beginning of the log");
 }
 
-/// A workload that puts a link in the place of a directory while we read must not get to see other people's files.
+/// A workload that swaps a directory for a symlink during the backup must not gain access to other users' files.
 #[test]
 fn a_link_in_the_place_of_a_directory_leads_nowhere() {
     let world = World::new();

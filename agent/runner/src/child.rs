@@ -1,7 +1,8 @@
-//! From the runner to the program: fork, then in the child cgroups, limits, user, directory, exec.
+//! Starts the workload process: forks, then sets cgroups, limits, user and working directory in the child, and calls
+//! exec.
 //!
-//! Between fork and exec only plain system calls on what was prepared before. A step that fails tells its number,
-//! errno and place through a pipe that a good exec closes.
+//! Between fork and exec the child makes only plain system calls on data prepared beforehand. A failed step reports its
+//! number, errno and index through a pipe that a successful exec closes.
 
 use std::ffi::CString;
 use std::io;
@@ -16,14 +17,15 @@ use crate::output::Output;
 use crate::sidecars::Sidecars;
 use crate::sys;
 
-/// Pause between two questions whether a sidecar is ready.
+/// Delay between two readiness checks of a sidecar.
 const WAIT_USEC: libc::c_uint = 100_000;
-/// Tries to execute a program that is open for writing, and the pause between two. Whoever has just written it may have been starting
-/// another process meanwhile, which has what was open until it is another program itself. Half a second in all: the runner waits for it.
+/// Attempts to execute a program that is open for writing (`ETXTBSY`), with `BUSY_USEC` between them. Its writer may
+/// have forked a child, which holds the descriptor until its own exec. The total is half a second, because the runner
+/// blocks meanwhile.
 const BUSY_TRIES: u32 = 100;
 const BUSY_USEC: libc::c_uint = 5_000;
 
-/// Why there is no program.
+/// The reason a program could not be started.
 #[derive(Debug)]
 pub struct Failure {
     pub step: Step,
@@ -37,12 +39,12 @@ impl Failure {
     }
 }
 
-/// All that the child needs, made before the fork.
+/// Everything that the child needs, allocated before the fork.
 struct Prepared {
     main: Command,
-    /// Each with what is said if it fails.
+    /// Commands to run first, each with the message to print if it fails.
     before: Vec<(Command, CString)>,
-    /// The first so many of those are repeated until they end well.
+    /// Number of leading `before` commands that are retried until they succeed.
     waits: usize,
     envp: Vec<*const libc::c_char>,
     cwd: CString,
@@ -52,17 +54,17 @@ struct Prepared {
     umask: u32,
     gains: bool,
     binds: Vec<(CString, CString)>,
-    /// Instead of mounts of its own: those of this process.
+    /// Path of a mount namespace to join instead of creating one.
     mounts_of: Option<CString>,
     fence: Fence,
-    /// Ours, to see whether we are still there.
+    /// The runner's PID, which lets the child check that the runner is still alive.
     runner: libc::pid_t,
-    // What the pointers above point into.
+    // Owns the strings that the pointers above refer to.
     _strings: Vec<CString>,
 }
 
 struct Command {
-    /// Programs to try, in the order of `PATH`.
+    /// Candidate paths, in `PATH` order.
     programs: Vec<CString>,
     argv: Vec<*const libc::c_char>,
 }
@@ -78,7 +80,7 @@ impl Prepared {
             let mut list = Vec::new();
             for text in texts {
                 let text = c_string(&text)?;
-                list.push(text.as_ptr()); // the heap bytes stay where they are when the CString moves
+                list.push(text.as_ptr()); // moving a CString does not move its heap bytes
                 strings.push(text);
             }
             list.push(std::ptr::null());
@@ -120,10 +122,11 @@ impl Prepared {
     }
 }
 
-/// A name without a slash is looked for in the workload's own `PATH`, one with a slash from its directory.
+/// Returns the candidate paths for a command. A name without a slash is looked up in the workload's `PATH`, and any
+/// other is relative to its working directory.
 fn programs(start: &StartFile, argv: &[String]) -> Result<Vec<CString>, Failure> {
     let name = argv.first().map_or("", String::as_str);
-    // An empty name is nowhere to be found; joined to a directory it would be that.
+    // An empty name must not be found. Joined to a directory, it would name the directory.
     if name.is_empty() || name.contains('/') {
         return Ok(vec![c_string(name.as_bytes())?]);
     }
@@ -131,17 +134,17 @@ fn programs(start: &StartFile, argv: &[String]) -> Result<Vec<CString>, Failure>
     path.split(':').map(|dir| c_string(Path::new(if dir.is_empty() { "." } else { dir }).join(name).as_os_str().as_bytes())).collect()
 }
 
-/// What a program gets as its first three descriptors.
+/// A program's stdin, stdout and stderr.
 pub struct Stdio<'a> {
-    /// Unset: ours, which is nothing.
+    /// `None` inherits the runner's stdin, which is `/dev/null`.
     pub input: Option<&'a OwnedFd>,
     pub output: &'a OwnedFd,
     pub errors: &'a OwnedFd,
-    /// The input is a terminal, which becomes that of its session.
+    /// Whether stdin is a terminal, which becomes the session's controlling terminal.
     pub terminal: bool,
 }
 
-/// Starts the program, and before it what runs beside it. Gives its pid and its output.
+/// Starts the sidecars and then the main program. Returns its PID, its output and the sidecars.
 pub fn start(start: &StartFile) -> Result<(u32, Output, Sidecars), Failure> {
     let prepared = Prepared::new(start)?;
     let (out_read, out_write) = sys::pipe().map_err(Failure::prepare)?;
@@ -155,12 +158,12 @@ pub fn start(start: &StartFile) -> Result<(u32, Output, Sidecars), Failure> {
     Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
 }
 
-/// Starts a program with mounts of its own, as the main one has.
+/// Starts a program with its own mount namespace, set up like the main program's.
 pub fn apart(start: &StartFile, stdio: &Stdio<'_>) -> Result<u32, Failure> {
     fork(start, &Prepared::new(start)?, stdio)
 }
 
-/// Starts a program that sees what the process `main` of `start` sees.
+/// Starts a program in the mount namespace of the process `main`, which was started from `start`.
 pub fn beside(start: &StartFile, main: u32, stdio: &Stdio<'_>) -> Result<u32, Failure> {
     let mut prepared = Prepared::new(start)?;
     prepared.before.clear();
@@ -171,11 +174,11 @@ pub fn beside(start: &StartFile, main: u32, stdio: &Stdio<'_>) -> Result<u32, Fa
     fork(start, &prepared, stdio)
 }
 
-/// Gives the pid once the program is executed.
+/// Forks, and returns the PID once the child has executed the program.
 fn fork(start: &StartFile, prepared: &Prepared, stdio: &Stdio<'_>) -> Result<u32, Failure> {
     let (told, tell) = sys::pipe().map_err(Failure::prepare)?;
-    // SAFETY: the child makes plain system calls only, on memory prepared above, and ends in exec or _exit. This
-    // process has one thread, so no lock can be held by another at the fork.
+    // SAFETY: the child makes only plain system calls, on memory prepared above, and ends in exec or _exit. This
+    // process has one thread, so no other thread can hold a lock at the fork.
     let pid = unsafe { libc::fork() };
     if pid < 0 {
         return Err(Failure::prepare(io::Error::last_os_error()));
@@ -186,7 +189,7 @@ fn fork(start: &StartFile, prepared: &Prepared, stdio: &Stdio<'_>) -> Result<u32
     }
     drop(tell);
     let Some((step, errno, which)) = read_failure(&told) else { return Ok(pid as u32) };
-    // SAFETY: our own child, which is ending.
+    // SAFETY: waits for our own child, which is exiting.
     unsafe { libc::waitpid(pid, std::ptr::null_mut(), 0) };
     let detail = match step {
         Step::Cgroup => start
@@ -207,7 +210,7 @@ fn fork(start: &StartFile, prepared: &Prepared, stdio: &Stdio<'_>) -> Result<u32
     Err(Failure { step, errno, detail })
 }
 
-/// `None`: the pipe was closed by a good exec.
+/// Reads the child's failure report. Returns `None` if a successful exec closed the pipe.
 fn read_failure(told: &OwnedFd) -> Option<(Step, i32, u8)> {
     let mut message = [0u8; 6];
     loop {
@@ -226,7 +229,7 @@ fn read_failure(told: &OwnedFd) -> Option<(Step, i32, u8)> {
     }
 }
 
-/// In the child. Never returns.
+/// Sets up the forked child and executes the program. Never returns.
 unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
     // SAFETY: async-signal-safe calls on prepared, NUL-terminated memory; see `start`.
     unsafe {
@@ -245,7 +248,7 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
             }
             libc::close(fd);
         }
-        // The runner is spared by the kernel's out-of-memory choice; what it runs is not.
+        // The runner is protected from the OOM killer, but the workload must not be.
         let fd = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
         if fd >= 0 {
             libc::write(fd, c"0".as_ptr().cast(), 1);
@@ -264,8 +267,8 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
             }
         }
         if !p.binds.is_empty() {
-            // Mounts of its own: the host does not see them, and they go with its last process. Those of the host still
-            // come through.
+            // Use a private mount namespace: the host does not see its mounts, and they disappear with its last
+            // process. Host mounts still propagate into it.
             let (none, root) = (std::ptr::null(), c"/".as_ptr());
             if libc::unshare(libc::CLONE_NEWNS) != 0 || libc::mount(none, root, none, libc::MS_REC | libc::MS_SLAVE, std::ptr::null()) != 0
             {
@@ -297,7 +300,7 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
                 fail(Step::Prepare, 0);
             }
             if let Some(user) = &p.user {
-                // Its user's, as after a log-in: programs open it again by its name.
+                // Give the terminal to the user, as login does, because programs reopen it by name.
                 libc::fchown(terminal, user.uid, u32::MAX);
             }
         }
@@ -311,7 +314,7 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
         if !p.gains && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 {
             fail(Step::User, 1);
         }
-        // After the change of user, which clears it. A process without its runner would be without a keeper.
+        // Set this after changing user, which clears it. A process must not outlive its runner unsupervised.
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
         if libc::getppid() != p.runner {
             libc::_exit(127); // the runner died before the line above
@@ -323,8 +326,8 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
         if libc::dup2(input, 0) < 0 || libc::dup2(stdio.output.as_raw_fd(), 1) < 0 || libc::dup2(stdio.errors.as_raw_fd(), 2) < 0 {
             fail(Step::Prepare, 0);
         }
-        // The kernel's own call: the C library refuses two signals that it keeps for itself, yet they are inherited as
-        // ignored like all others. All zero is the default action, no flags, an empty mask.
+        // Use the raw system call: libc rejects two signals that it reserves, although they are inherited as ignored
+        // like any other. All zeros means the default action, no flags and an empty mask.
         let default = [0u64; 8];
         for signal in 1..=64 {
             libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), std::ptr::null_mut::<u64>(), 8usize);
@@ -333,13 +336,13 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
         libc::sigemptyset(&mut none);
         libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
 
-        // Last: nothing above is to be kept from its own work.
+        // Enforce the sandbox last, so that it does not restrict the steps above.
         if let Err(part) = p.fence.end(ruleset) {
             fail(Step::Sandbox, part);
         }
 
         if !p.before.is_empty() {
-            libc::close(tell); // it has begun; how it goes on is in its output
+            libc::close(tell); // the run has started; later failures go to its output
             for (n, (command, said)) in p.before.iter().enumerate() {
                 let mut pid;
                 let mut status = 0;
@@ -367,9 +370,9 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
     }
 }
 
-/// Becomes the program, or leaves in `errno` why not.
+/// Executes the program. Returns only on failure, with the cause in `errno`.
 unsafe fn execute(command: &Command, envp: &[*const libc::c_char]) {
-    // SAFETY: as of `become_program`; the lists end with a null pointer.
+    // SAFETY: as in `setup_and_exec`. The lists are null-terminated.
     unsafe {
         let mut found = libc::ENOENT;
         for program in &command.programs {
@@ -384,7 +387,7 @@ unsafe fn execute(command: &Command, envp: &[*const libc::c_char]) {
             }
             match *libc::__errno_location() {
                 libc::ENOENT | libc::ENOTDIR => {}
-                // Another directory of PATH may hold one that may be executed.
+                // A later directory in `PATH` may have an executable one.
                 libc::EACCES => found = libc::EACCES,
                 other => {
                     found = other;

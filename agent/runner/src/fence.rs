@@ -1,24 +1,25 @@
-//! What a program is kept from: capabilities, places to write to, system calls. Prepared before the fork, set in the child
-//! by plain system calls. What cannot be set stops the start.
+//! Restricts a program's capabilities, writable paths (Landlock) and system calls (seccomp). The restrictions are
+//! prepared before the fork and applied in the child with plain system calls. If one cannot be applied, the start
+//! fails.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 
 use optimus_runner::StartFile;
 
-/// Rights of Landlock that write, by the version that brought them.
+/// Landlock write access rights. `REFER` needs ABI version 2, and `TRUNCATE` version 3.
 const WRITE_FILE: u64 = 1 << 1;
 const TRUNCATE: u64 = 1 << 14;
 const REFER: u64 = 1 << 13;
-/// Removing and making: directories, files, devices, sockets, pipes, links.
+/// Rights to remove and create directories, files, devices, sockets, FIFOs and links.
 const CHANGE: u64 = (1 << 4) | (1 << 5) | (1 << 6) | (1 << 7) | (1 << 8) | (1 << 9) | (1 << 10) | (1 << 11) | (1 << 12);
 
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
-/// More than any kernel has.
+/// Higher than any kernel's last capability.
 const CAPABILITIES_MAX: u32 = 63;
 
 pub struct Fence {
-    /// Instructions of each filter, 8 bytes each as the kernel wants them.
+    /// The BPF instructions of each seccomp filter, 8 bytes each in the kernel's layout.
     filters: Vec<Vec<u64>>,
     landlock: Option<Landlock>,
     capabilities: Option<u64>,
@@ -26,7 +27,7 @@ pub struct Fence {
 
 struct Landlock {
     handled: u64,
-    /// Where it may write, and what of it.
+    /// Writable paths, each with its allowed rights.
     places: Vec<(CString, u64)>,
 }
 
@@ -39,7 +40,7 @@ struct PathBeneath {
 impl Fence {
     pub fn new(start: &StartFile) -> Self {
         let landlock = start.writes_only.then(|| {
-            // SAFETY: asks for the version, with no memory of ours.
+            // SAFETY: queries the ABI version and passes no memory.
             let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32) };
             let handled = WRITE_FILE | CHANGE | if version >= 2 { REFER } else { 0 } | if version >= 3 { TRUNCATE } else { 0 };
             let places = start.writable.iter().filter_map(|path| {
@@ -52,11 +53,12 @@ impl Fence {
         Fence { filters: start.seccomp.clone(), landlock, capabilities: start.capabilities }
     }
 
-    /// While the child may still do everything: takes capabilities away for good, and opens the places to write to. Gives
-    /// the ruleset, or -1 if there is none; `Err` names the part that failed.
+    /// First stage, while the child still has full privileges: drops capabilities from the bounding set and opens the
+    /// writable paths. Returns the Landlock ruleset, or -1 if there is none. `Err` identifies the mechanism that
+    /// failed.
     ///
     /// # Safety
-    /// As of the child between fork and exec.
+    /// Must be called in the child between fork and exec.
     pub unsafe fn begin(&self) -> Result<i32, u8> {
         // SAFETY: plain system calls on memory prepared before the fork.
         unsafe {
@@ -64,7 +66,7 @@ impl Fence {
                 for capability in (0..=CAPABILITIES_MAX).filter(|c| kept & (1 << c) == 0) {
                     if libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) != 0 {
                         if *libc::__errno_location() == libc::EINVAL {
-                            break; // the kernel has no more
+                            break; // past the kernel's last capability
                         }
                         return Err(0);
                     }
@@ -87,12 +89,12 @@ impl Fence {
         }
     }
 
-    /// After the change of user and `no_new_privs`.
+    /// Second stage: enforces the restrictions. Call it after changing user and setting `no_new_privs`.
     ///
     /// # Safety
-    /// As of [`Fence::begin`], whose ruleset is given.
+    /// As for [`Sandbox::prepare`], which must have returned `ruleset`.
     pub unsafe fn end(&self, ruleset: i32) -> Result<(), u8> {
-        // SAFETY: as above; header and sets have the shape that the kernel wants.
+        // SAFETY: as above. The header and sets have the layout that the kernel expects.
         unsafe {
             if let Some(kept) = self.capabilities.filter(|_| libc::geteuid() == 0) {
                 let header = [CAPABILITY_VERSION, 0];
@@ -126,7 +128,7 @@ impl Fence {
     }
 }
 
-/// The parts, for the sentence that says which one failed.
+/// Names the mechanism that failed, for error messages.
 pub fn part(which: u8) -> &'static str {
     ["capabilities", "Landlock", "seccomp"].get(usize::from(which)).copied().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! All processes of a run: killing every one of them, and what the kernel counted of their memory.
+//! The set of all processes of a run: kills them and reads their memory statistics.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,22 +8,23 @@ use optimus_runner::StartFile;
 
 use crate::sys;
 
-/// Rounds of killing before we give up; each waits [`ROUND`]. A process in an uninterruptible wait may outlast them.
+/// Kill rounds before giving up, each followed by a wait of [`ROUND`]. A process in uninterruptible sleep may outlast
+/// them.
 const ROUNDS: u32 = 400;
 const ROUND: Duration = Duration::from_millis(5);
 
-/// Looks at a v1 freezer, and the pause between, until all stand still; one in an uninterruptible wait never does.
+/// Number of polls of a v1 freezer, with `FREEZE_PAUSE` between them. A process in uninterruptible sleep never freezes.
 const FREEZE_LOOKS: u32 = 50;
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
-/// Most directories of one group looked at.
+/// Maximum number of cgroup directories scanned per run.
 const TREE_MAX: usize = 4096;
 
 pub struct Group {
     kill: Option<PathBuf>,
     freezer: Option<PathBuf>,
-    /// Directories of the group: several on v1, none without cgroups.
+    /// The cgroup's directories: several on v1, none without cgroups.
     dirs: Vec<PathBuf>,
-    /// Without any of those: a container, wherever its engine keeps it.
+    /// Container ID, used instead of the paths above. It finds the processes wherever the engine has put them.
     container: Option<String>,
     oom: Option<PathBuf>,
     peak: Option<PathBuf>,
@@ -41,10 +42,10 @@ impl Group {
         }
     }
 
-    /// Kills the main process and everything it started, detached or not, and waits until they are gone. The dead are
-    /// left for the caller to reap, who wants the status of one of them.
+    /// Kills the main process and everything it started, detached or not, and waits until they are gone. The caller
+    /// reaps them, because it needs the main process's status.
     pub fn kill_all(&self) {
-        // Twice nobody: a process whose parent dies between two looks of one round is found in the next.
+        // Require two empty rounds: a process whose parent dies during one scan is found by the next.
         let mut empty = 0;
         for _ in 0..ROUNDS {
             if self.kill_round() == 0 {
@@ -52,7 +53,7 @@ impl Group {
                 if empty == 2 {
                     return;
                 }
-                // The kernel's lists of children skip some while others of them end.
+                // The kernel's lists of children can skip entries while siblings exit.
                 sys::pause(FREEZE_PAUSE);
             } else {
                 empty = 0;
@@ -61,7 +62,7 @@ impl Group {
         }
     }
 
-    /// Kills what is left of a session, twice looked at: it may be forking.
+    /// Kills the remaining processes of a session. Scans twice, because they may be forking.
     pub fn kill_session(&self, session: u32) {
         for _ in 0..2 {
             for pid in self.pids().into_iter().filter(|&pid| pid == session || sys::session(pid) == Some(session)) {
@@ -70,10 +71,10 @@ impl Group {
         }
     }
 
-    /// Gives how many were there to kill.
+    /// Kills all known processes once and returns their number.
     fn kill_round(&self) -> usize {
-        // v2's own way cannot be outrun by forks, but misses a process whose first thread has left: those are killed
-        // by number. v1: frozen processes cannot fork away from under us; the signal takes effect when they thaw.
+        // v2's `cgroup.kill` cannot be outrun by forks, but misses a process whose main thread has exited, so those are
+        // killed by PID. On v1, frozen processes cannot fork, and the signal takes effect when they thaw.
         if let Some(kill) = &self.kill {
             let _ = fs::write(kill, "1");
         }
@@ -101,9 +102,9 @@ impl Group {
         }
     }
 
-    /// Who is left to kill. The members of the cgroup and of groups made below it, and our descendants: as subreaper
-    /// every orphan of the run comes to us. Either finds who the other misses: a descendant that was moved out of the
-    /// group by somebody, a member that was moved into it.
+    /// Returns the processes left to kill: the members of the cgroup and its children, and the runner's descendants (as
+    /// subreaper it inherits every orphan of the run). Both are needed, because a descendant may have been moved out of
+    /// the cgroup and another process into it.
     fn pids(&self) -> Vec<u32> {
         let mut found = self.members();
         found.extend(descendants());
@@ -132,31 +133,32 @@ impl Group {
         found
     }
 
-    /// How many processes of the group the kernel has killed for want of memory, ever.
+    /// Returns the total number of OOM kills in the cgroup.
     pub fn oom_kills(&self) -> u64 {
         let text = self.oom.as_ref().and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();
         optimus_runner::oom_kills(&text)
     }
 
-    /// Most memory the group ever held, in bytes.
+    /// Returns the cgroup's peak memory use in bytes.
     pub fn peak(&self) -> Option<u64> {
         fs::read_to_string(self.peak.as_ref()?).ok()?.trim().parse().ok()
     }
 }
 
-/// What is alive in a container. It cannot fork away: with its first process the kernel ends all that have numbers of its own.
+/// Returns a container's live processes. Forks cannot escape: when its init process dies, the kernel kills its whole
+/// PID namespace.
 fn contained(container: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     pids.filter(|&pid| optimus_runner::is_inside(pid, container) && is_alive(pid)).collect()
 }
 
-/// Our children, theirs, and so on, without those that have ended.
+/// Returns the runner's live descendants.
 fn descendants() -> Vec<u32> {
     let mut found = Vec::new();
     let mut queue = vec![std::process::id()];
     while let Some(pid) = queue.pop() {
-        // Each thread has children of its own.
+        // Each thread has its own list of children.
         for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
             let text = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
             for child in text.split_ascii_whitespace().filter_map(|w| w.parse::<u32>().ok()) {
@@ -170,7 +172,7 @@ fn descendants() -> Vec<u32> {
     found
 }
 
-/// A process whose first thread has left looks like a zombie; it is alive while it has another.
+/// A process whose main thread has exited looks like a zombie, but is alive while it has another thread.
 fn is_alive(pid: u32) -> bool {
     match optimus_runner::start_time(pid) {
         None => false,

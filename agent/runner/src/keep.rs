@@ -1,8 +1,10 @@
-//! The lease of a container. Its engine knows none, and whoever has it started may be stopped or dead when the lease is over.
+//! Enforces a container's lease. Container engines have no leases, and the agent may be stopped or dead when one
+//! expires.
 //!
-//! Nothing is started here. All of the container is killed when its lease is over, or when the agent says so. [`GATE`] is deleted
-//! before that: the container mounts this file, so what an engine starts late does not come to run. A runtime puts a container into its
-//! control group before it mounts anything; one that had the file in time is thus found and killed.
+//! Nothing is started here. The whole container is killed when its lease expires or the agent requests it.
+//! [`GATE_FILE`] is deleted first: the container mounts that file, so a late start by the engine fails. A runtime puts
+//! a container into its cgroup before it mounts anything, so a container that mounted the file in time is found and
+//! killed.
 
 use std::fs;
 use std::io;
@@ -29,7 +31,7 @@ pub fn keep(start: &StartFile, group: &Group, mut server: Server, exit: ExitFile
         set.add(Some(lease.fd()));
         set.wait(None);
         if lease.is_over() {
-            break true; // a renewal that comes now is late
+            break true; // too late for a renewal
         }
         let mut told = false;
         for order in server.orders(&set, &status) {
@@ -37,14 +39,14 @@ pub fn keep(start: &StartFile, group: &Group, mut server: Server, exit: ExitFile
                 Order::Obey(Request::Lease { until_ms }) => lease.set(until_ms),
                 Order::Obey(Request::Kill) => told = true,
                 Order::Exec { .. } => server.started(Err("its engine starts programs in a container".to_owned())),
-                Order::Obey(_) | Order::EndExec { .. } => {} // all else its engine does
+                Order::Obey(_) | Order::EndExec { .. } => {} // the engine handles everything else
             }
         }
         if told {
             break false;
         }
     };
-    let _ = fs::remove_file(GATE); // gone is as good
+    let _ = fs::remove_file(GATE); // it may already be gone
     group.kill_all();
     let ran_for_ms = begun.elapsed().as_millis() as u64;
     let end = End::Exited { code: None, signal: None, oom_kills: 0, peak: None, limit: None, ran_for_ms };

@@ -1,14 +1,14 @@
-//! The files and words that an agent and its runners share.
+//! File formats and socket protocol shared by the agent and its runners.
 //!
-//! One run of a copy has a **run directory**. The agent writes [`StartFile`] (`start`) there and starts
-//! `optimus-runner DIR`. The runner starts the process and writes [`RunRecord`] (`run`); when the process has ended
-//! and its group is dead it writes [`ExitRecord`] (`exit`) and leaves. Output goes to `log.N` in the same directory.
-//! While it lives, the runner holds a lock on `lock` and listens on `sock` for [`Request`]s.
+//! Each run of an allocation has a **run directory**. The agent writes [`StartFile`] (`start`) there and starts
+//! `optimus-runner DIR`. The runner starts the process and writes [`RunRecord`] (`run`). Once the process has exited
+//! and its group is dead, the runner writes [`ExitRecord`] (`exit`) and exits. Output goes to `log.N` in the same
+//! directory. While it lives, the runner holds a lock on `lock` and listens on `sock` for [`Request`]s.
 //!
-//! All files have one shape: `KIND VERSION`, then `key NUL value NUL` pairs. None of what is stored can hold a NUL.
-//! Readers ignore keys they do not know, so an agent and its runners may be some releases apart.
+//! All files have one format: `KIND VERSION`, then `key NUL value NUL` pairs. No stored value can contain a NUL.
+//! Readers ignore unknown keys, so an agent and its runners may be several releases apart.
 //!
-//! Only std and libc: a runner must stay small.
+//! The crate uses only std and libc, because a runner must stay small.
 
 pub mod record;
 
@@ -24,70 +24,74 @@ pub const RUN_FILE: &str = "run";
 pub const EXIT_FILE: &str = "exit";
 pub const LOCK_FILE: &str = "lock";
 pub const SOCKET: &str = "sock";
-/// A file that the container of [`StartFile::container`] mounts, and without which it cannot start.
+/// A file that the container in [`StartFile::container`] mounts. Removing it prevents the container from starting.
 pub const GATE: &str = "gate";
-/// Output segments are `log.0`, `log.1`, ...; each line `UNIX_MS O|E TEXT`.
+/// Log segments are named `log.0`, `log.1` and so on. Each line is `UNIX_MS O|E TEXT`.
 pub const LOG_PREFIX: &str = "log.";
-/// Longest piece of a line; a longer line becomes several.
+/// Maximum length of a log line. Longer lines are split.
 pub const LINE_MAX: usize = 16 << 10;
 
-/// Everything a runner needs to know.
+/// Everything that a runner needs to start and supervise one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StartFile {
-    /// Allocation id, for people who look at processes.
+    /// Allocation ID, for users who inspect processes.
     pub alloc: String,
     pub attempt: u32,
-    /// Found through the `PATH` of `env`. Empty only with a `container`.
+    /// The command, looked up in the `PATH` of `env`. Empty only if `container` is set.
     pub argv: Vec<String>,
-    /// Nothing is run: the lease of this container is kept, which its engine knows by this id. It is killed by it as a program is.
+    /// Container ID. If set, the runner starts nothing and only enforces the lease, killing the container as it would a
+    /// process.
     pub container: Option<String>,
-    /// Commands that must end well before it, one after the other.
+    /// Commands that must succeed, in order, before the main command starts.
     pub before: Vec<Vec<String>>,
-    /// The first so many of them are repeated until they do.
+    /// Number of leading `before` commands that are retried until they succeed.
     pub waits: usize,
-    /// Programs that run beside it, begun before it.
+    /// Programs that run alongside the main command and start before it.
     pub sidecars: Vec<Vec<String>>,
-    /// The whole environment.
+    /// The complete environment.
     pub env: Vec<(String, String)>,
     pub cwd: String,
-    /// User to become; unset: stay.
+    /// User to run as. `None` keeps the runner's user.
     pub user: Option<User>,
-    /// `cgroup.procs` files the process enters before it becomes the program (several on v1).
+    /// `cgroup.procs` files of the cgroups that the process joins before exec (several on v1).
     pub cgroup_procs: Vec<PathBuf>,
-    /// Those of groups it shares with others, which it enters too; nothing else is done to them.
+    /// `cgroup.procs` files of shared cgroups. The process joins them; the runner does not manage them.
     pub cgroup_enter: Vec<PathBuf>,
     /// v2: writing `1` here kills the group.
     pub cgroup_kill: Option<PathBuf>,
-    /// v1: `freezer.state` of the group, so that a fork bomb stands still while it is killed.
+    /// v1: `freezer.state` of the group, used to stop a fork bomb while it is killed.
     pub cgroup_freezer: Option<PathBuf>,
     /// File with an `oom_kill N` line: v1 `memory.oom_control`, v2 `memory.events`.
     pub oom_file: Option<PathBuf>,
     /// v1 `memory.max_usage_in_bytes`, v2 `memory.peak`.
     pub peak_file: Option<PathBuf>,
-    /// Memory limit in bytes, to be told with an out-of-memory end.
+    /// Memory limit in bytes, reported with an OOM kill.
     pub memory_limit: Option<u64>,
-    /// Bytes of one log segment, and how many are kept.
+    /// Size of one log segment in bytes. `log_segments` is the number of segments kept.
     pub log_segment: u64,
     pub log_segments: u32,
-    /// A segment that was begun longer ago is followed by another; unset: only a full one is.
+    /// Age after which a segment is rotated. `None` rotates only full segments.
     pub log_age_ms: Option<u64>,
-    /// How many files it may have open unless it asks for more, which it may as we may; unset: as many as we.
+    /// Soft limit on open files. The process may raise it to the runner's hard limit. `None` inherits the runner's
+    /// limit.
     pub nofile: Option<u64>,
     pub umask: u32,
-    /// Directories the process sees at other places too: where they are, and where they are seen. Mounted for it alone.
+    /// Bind mounts as source and target, in a mount namespace private to the process.
     pub binds: Vec<(PathBuf, PathBuf)>,
-    /// Filters of system calls: their instructions, 8 bytes each.
+    /// Seccomp filters, as BPF instructions of 8 bytes each.
     pub seccomp: Vec<Vec<u64>>,
-    /// Whether it may write only to `writable` and what is beneath.
+    /// Whether writes are restricted to the paths in `writable` and everything below them.
     pub writes_only: bool,
     pub writable: Vec<PathBuf>,
-    /// Capabilities that a root user keeps, a bit each; unset: all.
+    /// Bit mask of the capabilities that a root user keeps. `None` keeps all.
     pub capabilities: Option<u64>,
-    /// Whether it may gain rights by programs that give some (`sudo`). What it starts, containers too, never may more than it.
+    /// Whether the process may gain privileges through programs such as `sudo`. Its children, including containers,
+    /// inherit the restriction.
     pub gains: bool,
-    /// Until when it may run, in milliseconds since boot with suspend counted; then all of it is killed. Unset: for ever.
+    /// Lease expiry in milliseconds since boot, including suspend. The whole group is killed then. `None` never
+    /// expires.
     pub lease_until_ms: Option<u64>,
-    /// Files it locks for as long as it lives. Where another run has one of them, it does not start.
+    /// Files that are locked for the duration of the run. The run does not start if another one holds any of them.
     pub alone: Vec<PathBuf>,
 }
 
@@ -98,7 +102,7 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// A process that was started. Found again by all of it together: pids are used again.
+/// Identifies a started process. All fields are needed to find it again, because PIDs are reused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunRecord {
     pub attempt: u32,
@@ -111,35 +115,35 @@ pub struct RunRecord {
     pub started_at_ms: u64,
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExitRecord {
     pub attempt: u32,
     pub ended_at_ms: u64,
     pub end: End,
-    /// Log lines that found no disk.
+    /// Log lines dropped because the disk was full.
     pub dropped_lines: u64,
-    /// It was killed because its lease was over.
+    /// Whether the run was killed because its lease expired.
     pub lease_over: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// The process ended.
+    /// The process exited.
     Exited {
         code: Option<i32>,
         signal: Option<i32>,
-        /// How many processes of the group the kernel killed for want of memory in this run; see [`oom_kills`].
+        /// Number of OOM kills in the group during this run. See [`oom_kills`].
         oom_kills: u64,
         peak: Option<u64>,
         limit: Option<u64>,
         ran_for_ms: u64,
     },
-    /// It never became the program.
+    /// The program was never executed.
     NotStarted { step: Step, errno: i32, detail: String },
 }
 
-/// What a runner was doing when it failed.
+/// The startup step that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Prepare,
@@ -170,45 +174,47 @@ impl Step {
     fn from_name(name: &str) -> Option<Self> {
         STEPS.iter().find(|(_, n)| *n == name).map(|(step, _)| *step)
     }
-    /// For the pipe between the forked child and its parent.
+    /// Decodes a step sent through the pipe from the forked child to its parent.
     pub fn from_number(n: u8) -> Option<Self> {
         STEPS.get(usize::from(n)).map(|(step, _)| *step)
     }
 }
 
-/// What may be asked of a runner on its socket, a line each. It answers each with one line: `ok`, `error TEXT`,
-/// or for `status` a [`Status`]. When the process has ended and the exit record is written, it sends `exit` and closes.
+/// A request on the runner's socket, one per line. The runner replies with one line: `ok`, `error TEXT` or, for
+/// `status`, a [`Status`]. After the process has exited and the exit record is written, it sends `exit` and closes the
+/// socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
-    /// `stop SIGNAL GRACE_MS`: signals the process group, and kills the whole group after the grace. A later stop may
-    /// only bring the end nearer.
+    /// `stop SIGNAL GRACE_MS`: signals the process group, and kills the whole group after the grace period. A later
+    /// stop can only shorten the deadline.
     Stop { signal: i32, grace_ms: u64 },
-    /// `signal SIGNAL`: to the process.
+    /// `signal SIGNAL`: signals the main process.
     Signal { signal: i32 },
-    /// `kill`: the whole group, now.
+    /// `kill`: kills the whole group immediately.
     Kill,
-    /// `lease UNTIL_MS`: one that was started with a lease may run until then.
+    /// `lease UNTIL_MS`: sets the expiry of a run that was started with a lease.
     Lease { until_ms: u64 },
     /// `status`
     Status,
-    /// `exec`: another program beside the process, as [`ExecOrder`] says. With the line come four descriptors: the order,
-    /// and the program's stdin, stdout and stderr. Answered with `ok PID`, and at its end with [`ExecEnd`]. It is killed
-    /// with all of its session when the connection closes before. One for each connection.
+    /// `exec`: runs another program alongside the main process. Four descriptors accompany the line: an [`ExecSpec`],
+    /// and the program's stdin, stdout and stderr. The reply is `ok PID`, followed by an [`ExecExit`] when the program
+    /// exits. If the connection closes first, the program's whole session is killed. Each connection can run one
+    /// program.
     Exec,
-    /// `exec-signal SIGNAL`: to the process group of the connection's program.
+    /// `exec-signal SIGNAL`: signals the process group of this connection's program.
     ExecSignal { signal: i32 },
 }
 
-/// Longest [`ExecOrder`].
+/// Maximum size of an encoded [`ExecSpec`].
 pub const EXEC_MAX: u64 = 256 << 10;
 
-/// A program to run beside the process: as its user, with its environment, limits, files and directory.
+/// A program to run alongside the main process, with the same user, environment, limits, mounts and working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecOrder {
     pub argv: Vec<String>,
-    /// In addition to the environment of the process.
+    /// Variables added to the main process's environment.
     pub env: Vec<(String, String)>,
-    /// Its stdio is a terminal, which becomes its session's.
+    /// Whether stdio is a terminal, which becomes the session's controlling terminal.
     pub terminal: bool,
 }
 
@@ -244,7 +250,7 @@ fn variable(pair: &str) -> io::Result<(String, String)> {
     pair.split_once('=').map(|(k, v)| (k.into(), v.into())).ok_or_else(|| record::bad("env without ="))
 }
 
-/// How a program beside the process ended: `ended code N` or `ended signal N`.
+/// Exit status of an `exec` program: `ended code N` or `ended signal N`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExecEnd {
     Code(i32),
@@ -267,7 +273,7 @@ impl ExecEnd {
     }
 }
 
-/// Answer to `status`.
+/// Reply to `status`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
     pub pid: u32,
@@ -505,7 +511,7 @@ impl RunRecord {
         Ok(run)
     }
 
-    /// Reads `run` of a run directory; none yet: `None`.
+    /// Reads the `run` file of a run directory. Returns `None` if it does not exist yet.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         record::read(&dir.join(RUN_FILE))?.map(|bytes| Self::decode(&bytes)).transpose()
     }
@@ -574,16 +580,16 @@ impl ExitRecord {
         Ok(ExitRecord { attempt, ended_at_ms, end, dropped_lines, lease_over })
     }
 
-    /// Reads `exit` of a run directory; none yet: `None`.
+    /// Reads the `exit` file of a run directory. Returns `None` if it does not exist yet.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         record::read(&dir.join(EXIT_FILE))?.map(|bytes| Self::decode(&bytes)).transpose()
     }
 }
 
-/// Start time of a process in clock ticks since boot, and its state letter; none if there is no such process.
+/// Returns a process's start time in clock ticks since boot and its state letter, or `None` if it does not exist.
 pub fn start_time(pid: u32) -> Option<(u64, char)> {
     let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; the fields start behind the last one.
+    // The name in parentheses may contain anything, so the fields start after the last `)`.
     let at = stat.iter().rposition(|&b| b == b')')?;
     let rest = std::str::from_utf8(&stat[at + 1..]).ok()?;
     let mut fields = rest.split_ascii_whitespace();
@@ -591,34 +597,35 @@ pub fn start_time(pid: u32) -> Option<(u64, char)> {
     Some((fields.nth(18)?.parse().ok()?, state))
 }
 
-/// Whether a process is in a container, by the control group that its engine made for it, wherever that is.
+/// Whether a process is in a container, judging by the cgroup that the engine created, wherever it is in the hierarchy.
 pub fn is_inside(pid: u32, container: &str) -> bool {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     names(&groups, container)
 }
 
-/// Engines name the group after the container. Podman has another one for what watches it, which is left to tell how it ended.
+/// Whether a cgroup is named after the container. Podman's `conmon` cgroup is excluded, so that the monitor survives to
+/// report the exit status.
 fn names(groups: &str, container: &str) -> bool {
-    // Less than a whole id might be in the name of any group.
+    // A partial ID could match any cgroup name.
     let is_id = container.len() == 64 && container.bytes().all(|b| b.is_ascii_hexdigit());
     let watcher = format!("conmon-{container}");
     is_id && groups.lines().any(|line| line.contains(container) && !line.contains(&watcher))
 }
 
-/// Processes killed for want of memory, from v1 `memory.oom_control` or v2 `memory.events`.
+/// Parses the number of OOM kills from v1 `memory.oom_control` or v2 `memory.events`.
 ///
-/// When v2 kills a group as a whole, the process that was chosen first is counted again with the others: one less for
-/// each time that was done, yet never none of some.
+/// When v2 kills a whole group, it counts the first victim twice. One is subtracted for each group kill, but a nonzero
+/// count never becomes zero.
 pub fn oom_kills(text: &str) -> u64 {
     let field = |name: &str| text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok()).unwrap_or(0);
     let (kills, groups) = (field("oom_kill"), field("oom_group_kill"));
     kills.saturating_sub(groups).max(kills.min(1))
 }
 
-/// Locks files for as long as what it gives lives.
+/// Locks files until the returned handles are dropped.
 ///
 /// # Errors
-/// Names the one that somebody else has, or that cannot be opened. Whoever asks knows when to try again.
+/// Names the file that is already locked or cannot be opened. The caller decides when to retry.
 pub fn hold(files: &[PathBuf]) -> io::Result<Vec<File>> {
     let lock = |path: &PathBuf| {
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);

@@ -1,14 +1,15 @@
-//! `optimus-runner DIR`: parent of one workload process. It starts it, keeps its output, and tells how it ended,
-//! whether or not an agent is alive. See the library for the files and words.
+//! `optimus-runner DIR`: the parent of one workload process. It starts the process, stores its output and records its
+//! exit, even if no agent is running. The library documents the files and the protocol.
 //!
-//! One thread, one `poll` loop, no runtime: hundreds of runners share a host with what they run.
+//! It uses one thread, one `poll` loop and no async runtime, because hundreds of runners share a host with their
+//! workloads.
 //!
 //! ```text
 //!   start file ─► fork ─► child: cgroups, limits, user, sandbox, directory, exec
 //!                  └────► poll: output, requests, SIGCHLD, stop timer
-//!                           └─ main process ended ─► end its sidecars ─► kill its group ─► drain output ─► exit record ─► leave
+//!                           └─ main process exited ─► stop sidecars ─► kill group ─► drain output ─► exit record ─► exit
 //! ```
-//! Beside a container, whose engine starts it, a runner only keeps its lease: see [`keep`].
+//! A container is started by its engine, so its runner only enforces the lease: see [`lease_watchdog`].
 
 mod child;
 mod fence;
@@ -36,9 +37,9 @@ use output::Output;
 use serve::{Order, Server};
 use sidecars::Sidecars;
 
-/// Longest time output is still read after the whole group has been killed.
+/// Maximum time to keep reading output after the whole group has been killed.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
-/// Longest time sidecars have to end after the main process has.
+/// Grace period for sidecars after the main process has exited.
 const SIDECARS_MAX: Duration = Duration::from_secs(3);
 
 fn main() {
@@ -57,7 +58,7 @@ fn main() {
 }
 
 fn run(dir: &Path) -> io::Result<()> {
-    // Everything is named relative to the run directory: socket paths are short that way.
+    // Use paths relative to the run directory, which keeps socket paths short.
     std::env::set_current_dir(dir)?;
     let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(LOCK_FILE)?;
     lock.try_lock().map_err(|_| io::Error::new(io::ErrorKind::AlreadyExists, format!("another runner holds {}", dir.display())))?;
@@ -73,7 +74,7 @@ fn run(dir: &Path) -> io::Result<()> {
     let signals = sys::ChildSignals::block()?;
     let server = Server::listen()?;
     let exit = ExitFile { room: Reserved::take(EXIT_FILE)?, attempt: start.attempt };
-    // It holds the workload's environment with what may be secret in it. If we cannot, whoever started us tries again.
+    // The start file holds the workload's environment, which may contain secrets. If removal fails, the agent retries.
     let _ = fs::remove_file(START_FILE);
     let group = Group::of(&start);
     let ooms_before = group.oom_kills();
@@ -82,7 +83,7 @@ fn run(dir: &Path) -> io::Result<()> {
         return keep::keep(&start, &group, server, exit, starter);
     }
 
-    // Let go with the last of us, when nothing of the run is left.
+    // The locks are released when the runner exits, after all processes of the run are gone.
     let held = hold(&start.alone).map_err(|why| child::Failure { step: Step::Mount, errno: 0, detail: why.to_string() });
     let started = held.and_then(|held| Ok((held, child::start(&start)?)));
     let (_held, (child, output, sidecars)) = match started {
@@ -95,7 +96,7 @@ fn run(dir: &Path) -> io::Result<()> {
     };
     let started = Instant::now();
     if let Err(error) = write_run(start.attempt, child) {
-        // Nobody could find it again: it must not stay.
+        // Without a run record the process could not be found again, so kill it.
         group.kill_all();
         sys::reap_others();
         exit.write(failure_end(child::Failure::prepare(error)), 0, false)?;
@@ -136,12 +137,12 @@ fn write_run(attempt: u32, child: u32) -> io::Result<()> {
         boot_id: boot_id(),
         started_at_ms: sys::unix_ms(),
     };
-    // Not synced: after a power cut there is nothing to find again.
+    // Not synced: after a power failure there is no process to find.
     fs::write(".run.new", run.encode())?;
     fs::rename(".run.new", RUN_FILE)
 }
 
-/// How the run ended, with room taken at its begin: a full disk must not lose it.
+/// The exit record's file. Its space is reserved at startup, so that a full disk cannot lose the record.
 struct ExitFile {
     room: Reserved,
     attempt: u32,
@@ -161,7 +162,7 @@ impl ExitFile {
                 Ok(()) => return Ok(()),
                 Err(error) if tries >= 5 => return Err(error),
                 Err(_) => {
-                    // The oldest output makes room for what matters more.
+                    // The exit record matters more than the oldest logs.
                     output::drop_oldest_segment(here);
                     tries += 1;
                     sys::pause(Duration::from_millis(50));
@@ -176,9 +177,9 @@ fn failure_end(failure: child::Failure) -> End {
     End::NotStarted { step, errno, detail }
 }
 
-/// Tells the agent that waits on the other end of our former stdout.
+/// Reports the start result to the agent, which waits on the runner's original stdout.
 fn tell(starter: OwnedFd, word: &str) {
-    // Nobody waits when the agent died meanwhile; that changes nothing.
+    // A failure only means that the agent has died.
     let _ = File::from(starter).write_all(word.as_bytes());
 }
 
@@ -189,16 +190,16 @@ struct Supervisor {
     signals: sys::ChildSignals,
     server: Server,
     output: Output,
-    /// When the grace of a stop is over.
+    /// End of a stop's grace period.
     kill_at: Option<Instant>,
-    /// Rings when it may not run any longer; unset: it may for ever, or has been killed for it.
+    /// Fires when the lease expires. `None` if there is no lease or it has already expired.
     lease: Option<sys::BootTimer>,
     lease_over: bool,
     sidecars: Sidecars,
 }
 
 impl Supervisor {
-    /// Runs until the main process has ended; gives its wait status.
+    /// Runs until the main process exits, and returns its wait status.
     fn watch(&mut self) -> i32 {
         loop {
             let mut wait = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
@@ -212,7 +213,7 @@ impl Supervisor {
             set.add(self.lease.as_ref().map(sys::BootTimer::fd));
             set.wait(wait);
 
-            // First of all: it may run elsewhere soon.
+            // Check the lease first: the allocation may soon be started on another node.
             if self.lease.as_ref().is_some_and(sys::BootTimer::is_over) {
                 (self.lease, self.lease_over) = (None, true);
                 self.group.kill_all();
@@ -234,7 +235,7 @@ impl Supervisor {
                         let started = self.exec(files);
                         self.server.started(started);
                     }
-                    // Its whole session: what a shell had in the background goes with the terminal.
+                    // Kill the whole session, so that a shell's background jobs end with the terminal.
                     Order::EndExec { pid } => self.group.kill_session(pid),
                 }
             }
@@ -245,7 +246,7 @@ impl Supervisor {
         }
     }
 
-    /// Takes note of all that have ended; gives the wait status of the main process.
+    /// Reaps all exited children. Returns the wait status of the main process if it has exited.
     fn reap(&mut self) -> Option<i32> {
         let (server, sidecars) = (&mut self.server, &mut self.sidecars);
         sys::reap(self.child, |pid, status| {
@@ -254,7 +255,7 @@ impl Supervisor {
         })
     }
 
-    /// The main process has ended: what served it is asked to, and then killed with the rest.
+    /// Asks the sidecars to stop after the main process has exited. Those that remain are killed with the group.
     fn end_sidecars(&mut self) {
         self.sidecars.signal(libc::SIGTERM);
         let end = Instant::now() + SIDECARS_MAX;
@@ -274,7 +275,7 @@ impl Supervisor {
     fn obey(&mut self, request: optimus_runner::Request) {
         use optimus_runner::Request::*;
         match request {
-            Status | Exec | ExecSignal { .. } => {} // done where they were read
+            Status | Exec | ExecSignal { .. } => {} // handled by the socket server
             Signal { signal } => sys::kill(self.child as i32, signal),
             Kill => self.group.kill_all(),
             Lease { until_ms } => {
@@ -283,7 +284,7 @@ impl Supervisor {
                 }
             }
             Stop { signal, grace_ms } => {
-                // The session's group: what the program started and did not detach is asked too.
+                // Signal the process group, which includes children that did not detach.
                 sys::kill(-(self.child as i32), signal);
                 let at = Instant::now() + Duration::from_millis(grace_ms);
                 self.kill_at = Some(self.kill_at.map_or(at, |before| before.min(at)));
@@ -291,7 +292,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts a program beside the process. The error is for people, on one line.
+    /// Starts a program alongside the main process. The error is one human-readable line.
     fn exec(&self, files: Vec<OwnedFd>) -> Result<u32, String> {
         let [order, input, output, errors] = <[OwnedFd; 4]>::try_from(files).map_err(|_| "four descriptors belong to it".to_owned())?;
         let mut bytes = Vec::new();
@@ -308,7 +309,8 @@ impl Supervisor {
         })
     }
 
-    /// Reads what is left in the pipes. A process that escaped the group could hold them open for ever.
+    /// Reads the remaining output, with a time limit: a process that escaped the group could hold the pipes open
+    /// forever.
     fn drain(&mut self) {
         let end = Instant::now() + DRAIN_MAX;
         while self.output.is_open() && Instant::now() < end {
@@ -322,7 +324,7 @@ impl Supervisor {
     }
 }
 
-/// The step a number from the child's pipe stands for.
+/// Decodes a step number from the child's pipe.
 pub(crate) fn step_of(number: u8) -> Step {
     Step::from_number(number).unwrap_or(Step::Prepare)
 }

@@ -1,6 +1,6 @@
-//! What the workload prints: lines with a time, in segments of bounded size and number.
+//! Writes the workload's output as timestamped lines to log segments of bounded size and number.
 //!
-//! The workload is never blocked by its output for long: what finds no disk is dropped and counted.
+//! Output never blocks the workload for long: lines that do not fit on the disk are dropped and counted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -15,16 +15,16 @@ use crate::sys::{self, PollSet};
 
 /// Bytes read from a pipe at a time.
 const READ: usize = 16 << 10;
-/// While the disk is full, a write is tried this often at most.
+/// Minimum interval between write attempts while the disk is full.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// One pipe of the workload.
+/// The workload's stdout or stderr pipe.
 struct Stream {
     fd: Option<OwnedFd>,
     letter: u8,
-    /// A line whose end has not come yet.
+    /// The incomplete last line.
     partial: Vec<u8>,
-    /// The last line ended because it was full.
+    /// Whether the last line was split at the length limit.
     cut: bool,
     place: usize,
 }
@@ -62,7 +62,7 @@ impl Output {
         }
     }
 
-    /// Takes one piece from each pipe that has some.
+    /// Reads once from each pipe that is ready.
     pub fn pump(&mut self, set: &PollSet) {
         for stream in &mut self.streams {
             if !set.ready(stream.place) {
@@ -86,7 +86,7 @@ impl Output {
         self.streams.iter().any(|s| s.fd.is_some())
     }
 
-    /// Writes what is left of unfinished lines.
+    /// Flushes incomplete lines and closes the log.
     pub fn finish(&mut self) {
         for stream in &mut self.streams {
             stream.flush(&mut self.log);
@@ -94,7 +94,7 @@ impl Output {
         }
         self.log.full_since = None;
         self.log.tell();
-        // Closed, so that a segment which must make room does.
+        // Close the file, so that deleting the segment frees its space.
         self.log.file = None;
     }
 
@@ -102,7 +102,7 @@ impl Output {
         self.log.dropped
     }
 
-    /// When to look again whether there is room to tell of dropped lines.
+    /// Returns the delay until the next attempt to report dropped lines, if any are unreported.
     pub fn retry_in(&self) -> Option<Duration> {
         (self.log.untold > 0).then_some(RETRY)
     }
@@ -121,7 +121,7 @@ impl Stream {
                 }
                 None => bytes.split_at(room),
             };
-            // The end of a line whose last piece was exactly full is not a line more.
+            // A newline right after a split does not start another line.
             let only_the_end = self.cut && self.partial.is_empty() && piece.is_empty();
             self.cut = piece.len() == room;
             if !only_the_end {
@@ -149,7 +149,7 @@ fn newline(bytes: &[u8]) -> Option<usize> {
     (!found.is_null()).then(|| found as usize - bytes.as_ptr() as usize)
 }
 
-/// Lines that go to the log together.
+/// A batch of lines that is written to the log together.
 struct Lines {
     now: u64,
     letter: u8,
@@ -162,7 +162,8 @@ impl Lines {
         let before = self.out.len();
         line(&mut self.out, self.now, self.letter, first, second);
         self.count += 1;
-        // Empty lines grow twentyfold by their times: a segment is not outgrown, nor our memory.
+        // Timestamps make empty lines twenty times larger. Write early, so that neither the segment nor memory
+        // overflows.
         if self.out.len() as u64 > log.room() && before > 0 {
             let last = self.out.split_off(before);
             self.count -= 1;
@@ -188,28 +189,28 @@ fn line(out: &mut Vec<u8>, at: u64, letter: u8, first: &[u8], second: &[u8]) {
     out.push(b'\n');
 }
 
-/// The segments on disk.
+/// The log segments on disk.
 struct Log {
     file: Option<File>,
     number: u64,
     size: u64,
     segment: u64,
     segments: u32,
-    /// This segment, and how old it may become.
+    /// Start time of the current segment. `age` is its maximum age.
     begun: Instant,
     age: Option<Duration>,
-    /// Lines that found no disk.
+    /// Lines dropped because the disk was full.
     dropped: u64,
-    /// Those of them that the log does not tell of yet.
+    /// Dropped lines that the log does not mention yet.
     untold: u64,
     full_since: Option<Instant>,
 }
 
 impl Log {
-    /// Writes whole lines or none of them.
+    /// Writes all of the lines, or drops them all.
     fn write(&mut self, lines: &[u8], count: u64) {
-        // What is missing is told before what comes after it. While the disk is full, most output is dropped without
-        // asking the disk again.
+        // Report dropped lines before writing later ones. While the disk is full, most output is dropped without
+        // another write attempt.
         self.tell();
         if self.untold == 0 && self.try_write(lines).is_ok() {
             return;
@@ -221,9 +222,9 @@ impl Log {
         self.untold += count;
     }
 
-    /// Bytes that still fit in this segment.
+    /// Returns the bytes that still fit in the current segment.
     fn room(&self) -> u64 {
-        // A segment that is not open yet may hold something of before; a new one is begun then.
+        // A segment that is not open yet may have earlier content. A new one is started in that case.
         self.segment.saturating_sub(self.size)
     }
 
@@ -251,14 +252,14 @@ impl Log {
                 Ok(())
             }
             Err(error) => {
-                // A part of it may be there: no line is kept in half.
+                // Undo a partial write, so that no line is cut in half.
                 let _ = file.set_len(self.size);
                 Err(error)
             }
         }
     }
 
-    /// Says in the log how many lines are missing at this place, once there is room.
+    /// Writes the number of dropped lines to the log, once there is space.
     fn tell(&mut self) {
         if self.untold == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY) {
             return;
@@ -277,7 +278,7 @@ fn segment_name(number: u64) -> String {
     format!("{LOG_PREFIX}{number}")
 }
 
-/// Gives up the oldest segment, for something that matters more.
+/// Deletes the oldest segment to free disk space.
 pub fn drop_oldest_segment(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     let oldest = entries.flatten().filter_map(|e| e.file_name().to_str()?.strip_prefix(LOG_PREFIX)?.parse::<u64>().ok()).min();

@@ -1,4 +1,4 @@
-//! `KIND VERSION` and `key NUL value NUL` pairs; written atomically.
+//! The runner's file format (`KIND VERSION`, then `key NUL value NUL` pairs) and atomic file writes.
 
 use std::fmt::{Display, Write as _};
 use std::fs::{self, File};
@@ -6,17 +6,17 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Longest file read back.
+/// Maximum number of bytes read from a file.
 const FILE_MAX: u64 = 4 << 20;
 
-/// Builds a file.
+/// Encodes a record file.
 pub struct Writer(String);
 
 impl Writer {
     pub fn new(head: &str) -> Self {
         Writer(format!("optimus-runner {head}\0"))
     }
-    /// A NUL in a value is dropped: no argument, path or name can hold one.
+    /// Appends a pair. NULs in the value are dropped, as no argument, path or name can contain one.
     pub fn put(&mut self, key: &str, value: impl Display) {
         let at = self.0.len();
         let _ = write!(self.0, "{value}");
@@ -33,7 +33,7 @@ impl Writer {
     }
 }
 
-/// Walks the pairs of a file.
+/// Iterates over the pairs of a record file.
 pub struct Reader<'a>(&'a str);
 
 impl<'a> Reader<'a> {
@@ -68,7 +68,7 @@ pub fn number<T: std::str::FromStr>(key: &str, value: &str) -> io::Result<T> {
     value.parse().map_err(|_| bad(&format!("`{key}` is not a number in range: {value:?}")))
 }
 
-/// The bytes of a file; `None` if it is not there.
+/// Reads a file. Returns `None` if it does not exist.
 pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -80,7 +80,7 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Room taken beforehand for a file that must be written even when the disk is full.
+/// Disk space reserved for a file that must be written even when the disk is full.
 #[derive(Debug)]
 pub struct Reserved {
     name: &'static str,
@@ -88,17 +88,17 @@ pub struct Reserved {
 }
 
 impl Reserved {
-    /// Most bytes that surely find room.
+    /// Number of bytes reserved.
     pub const BYTES: usize = 4096;
 
-    /// Takes the room, in the current directory.
+    /// Reserves the space in the current directory.
     pub fn take(name: &'static str) -> io::Result<Self> {
         let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(temporary(name))?;
-        file.write_all(&[0; Self::BYTES])?; // not synced: a file system that says there is room keeps it
+        file.write_all(&[0; Self::BYTES])?; // no sync needed: an accepted write has its space
         Ok(Reserved { name, file })
     }
 
-    /// Writes the file in its place: a reader sees the whole of it or none.
+    /// Writes the file atomically into the reserved space.
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         std::os::unix::fs::FileExt::write_all_at(&self.file, bytes, 0)?;
         self.file.set_len(bytes.len() as u64)?;
@@ -112,15 +112,16 @@ fn temporary(name: &str) -> String {
     format!(".{name}.new")
 }
 
-/// Writes beside, syncs, renames, syncs the directory: a reader sees the whole file or none, also after a power cut.
+/// Writes a temporary file, syncs it, renames it and syncs the directory. Readers see the whole file or none, even
+/// after a power failure.
 pub fn write_atomic(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     write_beside(dir, name, bytes)?.sync_all()?;
     fs::rename(dir.join(temporary(name)), dir.join(name))?;
     File::open(dir)?.sync_all()
 }
 
-/// Writes beside and renames: a reader sees the whole file or none while the host is up. For what means nothing
-/// after a power cut; a sync would cost more than the start of the process.
+/// Like [`write_atomic`] without the syncs, so it is atomic only while the host stays up. Use it for files that are
+/// meaningless after a power failure: a sync would cost more than starting the process.
 pub fn write_for_now(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     write_beside(dir, name, bytes)?;
     fs::rename(dir.join(temporary(name)), dir.join(name))

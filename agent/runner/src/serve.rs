@@ -1,7 +1,7 @@
-//! The runner's socket: a few connections, one request a line.
+//! The runner's control socket: a few connections, one request per line.
 //!
-//! A connection that has asked for a program beside the process belongs to that program: it does not give way to others,
-//! and its end is the program's.
+//! A connection that has requested an `exec` belongs to that program. It is never evicted, and closing it kills the
+//! program.
 
 use std::fs;
 use std::io::{self, Write};
@@ -13,14 +13,14 @@ use optimus_runner::{ExecEnd, Request, SOCKET, Status};
 
 use crate::sys::{self, PollSet};
 
-/// Connections at a time beside those with a program; the oldest gives way. An agent needs one, a person with a terminal
-/// another.
+/// Maximum number of connections, not counting `exec` ones. The oldest is evicted. The agent needs one, and a user at a
+/// terminal another.
 const CLIENTS_MAX: usize = 8;
-/// Programs beside the process at a time.
+/// Maximum number of concurrent `exec` programs.
 const EXECS_MAX: usize = 16;
-/// Connections that are told of the end; as many as can wait to be accepted, and those that are.
+/// Maximum number of connections that are notified of the exit. It covers the accept backlog and the accepted ones.
 const LAST_CLIENTS_MAX: usize = 256;
-/// Longest request line.
+/// Maximum length of a request line.
 const LINE_MAX: usize = 128;
 
 struct Client {
@@ -28,12 +28,12 @@ struct Client {
     line: Vec<u8>,
     place: usize,
     gone: bool,
-    /// Descriptors that came with what it sent.
+    /// Descriptors received with the current request.
     files: Vec<OwnedFd>,
     exec: Exec,
 }
 
-/// Whether a connection has a program beside the process.
+/// State of a connection's `exec` program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exec {
     None,
@@ -48,14 +48,14 @@ impl Client {
     }
 }
 
-/// Something to be done.
+/// An action that a client has requested from the supervisor.
 pub enum Order {
     Obey(Request),
-    /// Run a program beside the process; [`Server::started`] answers.
+    /// Start an `exec` program. [`Server::reply_exec`] sends the reply.
     Exec {
         files: Vec<OwnedFd>,
     },
-    /// Nobody waits for this program any more.
+    /// Kill an `exec` program whose connection has closed.
     EndExec {
         pid: u32,
     },
@@ -68,7 +68,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `sock` in the current directory, for its owner only.
+    /// Listens on `sock` in the current directory, accessible only to its owner.
     pub fn listen() -> io::Result<Self> {
         match fs::remove_file(SOCKET) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -87,7 +87,8 @@ impl Server {
         }
     }
 
-    /// Takes new connections and gives what is to be done, answered already but for programs.
+    /// Accepts connections, reads requests and returns the resulting actions. All requests but `exec` have been
+    /// answered already.
     pub fn orders(&mut self, set: &PollSet, status: &Status) -> Vec<Order> {
         let mut orders = Vec::new();
         let mut execs = self.clients.iter().filter(|c| matches!(c.exec, Exec::Asked | Exec::Runs(_))).count();
@@ -115,7 +116,7 @@ impl Server {
         orders
     }
 
-    /// Answers the connection that asked for a program first.
+    /// Replies to the first connection with a pending `exec`.
     pub fn started(&mut self, result: Result<u32, String>) {
         let Some(client) = self.clients.iter_mut().find(|c| c.exec == Exec::Asked) else { return };
         let answer = match &result {
@@ -123,11 +124,11 @@ impl Server {
             Err(why) => format!("error {why}\n"),
         };
         client.exec = result.map_or(Exec::Ended, Exec::Runs);
-        // One that has left is noticed when it is read from next.
+        // A closed connection is noticed at the next read.
         let _ = client.stream.write_all(answer.as_bytes());
     }
 
-    /// A process has ended: was it one of those programs?
+    /// Sends the exit status to the client, if `pid` was an `exec` program.
     pub fn ended(&mut self, pid: u32, wait_status: i32) {
         let Some(client) = self.clients.iter_mut().find(|c| c.exec == Exec::Runs(pid)) else { return };
         let end = match sys::exit_signal(wait_status) {
@@ -138,9 +139,9 @@ impl Server {
         let _ = client.stream.write_all(end.encode().as_bytes());
     }
 
-    /// The last word: the exit record is written.
+    /// Notifies all clients that the exit record is written, and removes the socket.
     pub fn say_exit(&mut self) {
-        // Whoever connected while we were ending is told too.
+        // Include clients that connected during shutdown.
         while self.clients.len() < LAST_CLIENTS_MAX
             && let Ok((stream, _)) = self.listener.accept()
         {
@@ -188,7 +189,7 @@ impl Client {
                 }
                 None => "error not a request\n".to_owned(),
             };
-            // A client that does not read its answers is not waited for.
+            // Drop a client that does not read its replies.
             self.gone |= self.stream.write_all(answer.as_bytes()).is_err();
         }
         self.gone |= self.line.len() >= LINE_MAX;

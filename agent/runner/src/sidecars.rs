@@ -1,5 +1,4 @@
-//! Programs that run beside the main one for as long as it does: begun before it, begun again when they end, asked to stop
-//! when it has.
+//! Sidecars: programs that start before the main one, are restarted when they exit, and are stopped after it exits.
 
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -9,10 +8,10 @@ use optimus_runner::StartFile;
 use crate::child::{self, Failure, Stdio};
 use crate::sys;
 
-/// Pause before one that ended is begun again; doubles each time.
+/// Initial restart delay. It doubles after each restart.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// One that was up for so long begins with the first pause again.
+/// Uptime after which the restart delay is reset.
 const STEADY: Duration = Duration::from_secs(60);
 
 struct Sidecar {
@@ -24,12 +23,13 @@ struct Sidecar {
 
 pub struct Sidecars {
     all: Vec<Sidecar>,
-    /// What they write to; unset without any, so that the end of the main program's output is seen.
+    /// The sidecars' stdout and stderr. `None` without sidecars, so that the pipes close with the main program's
+    /// output.
     output: Option<(OwnedFd, OwnedFd)>,
 }
 
 impl Sidecars {
-    /// Starts all of them, or none.
+    /// Starts all sidecars. If one fails, the others are killed.
     pub fn start(start: &StartFile, output: (OwnedFd, OwnedFd)) -> Result<Self, Failure> {
         if start.sidecars.is_empty() {
             return Ok(Sidecars { all: vec![], output: None });
@@ -54,7 +54,7 @@ impl Sidecars {
         child::apart(&own, &Stdio { input: None, output, errors, terminal: false })
     }
 
-    /// A process has ended: was it one of them?
+    /// Schedules a restart if `pid` was a sidecar.
     pub fn ended(&mut self, pid: u32) {
         if let Some(sidecar) = self.all.iter_mut().find(|sidecar| sidecar.pid == Some(pid)) {
             let steady = sidecar.since.elapsed() >= STEADY;
@@ -63,26 +63,26 @@ impl Sidecars {
         }
     }
 
-    /// When the next one is to begin again.
+    /// Returns the time until the next restart.
     pub fn next_in(&self) -> Option<Duration> {
         let waiting = self.all.iter().filter(|sidecar| sidecar.pid.is_none());
         waiting.map(|sidecar| sidecar.pause.saturating_sub(sidecar.since.elapsed())).min()
     }
 
-    /// Begins those again whose pause is over.
+    /// Restarts the sidecars whose delay has passed.
     pub fn look(&mut self, start: &StartFile) {
         for n in 0..self.all.len() {
             let Sidecar { argv, pid: None, since, pause } = &self.all[n] else { continue };
             if since.elapsed() < *pause {
                 continue;
             }
-            let pid = self.begin(start, argv).ok(); // one that cannot be begun now is tried again
+            let pid = self.begin(start, argv).ok(); // a failed start is retried
             let sidecar = &mut self.all[n];
             (sidecar.pid, sidecar.since, sidecar.pause) = (pid, Instant::now(), (sidecar.pause * 2).min(PAUSE_MAX));
         }
     }
 
-    /// To each and what it started.
+    /// Sends a signal to each sidecar's process group.
     pub fn signal(&self, signal: i32) {
         for pid in self.all.iter().filter_map(|sidecar| sidecar.pid) {
             sys::kill(-(pid as i32), signal);
@@ -93,7 +93,7 @@ impl Sidecars {
         self.all.iter().any(|sidecar| sidecar.pid.is_some())
     }
 
-    /// None is begun again, and nothing holds the output open for them.
+    /// Stops restarting sidecars and releases their output pipes.
     pub fn close(&mut self) {
         (self.all, self.output) = (vec![], None);
     }

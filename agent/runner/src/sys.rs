@@ -1,4 +1,4 @@
-//! The few system calls a runner needs, each with its reason.
+//! Wrappers for the few system calls that a runner needs.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -10,40 +10,40 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// Leaves the agent's session and files: a session of our own, orphans come to us, nothing inherited but stdio and
-/// the lock.
+/// Detaches from the agent: starts a new session, becomes a subreaper, and closes all descriptors except stdio and the
+/// lock.
 pub fn detach(lock: RawFd) -> io::Result<()> {
     // SAFETY: plain system calls with constant arguments; the descriptors are ours.
     unsafe {
-        libc::setsid(); // fails only when we lead a session already
+        libc::setsid(); // fails only if this process already leads a session
         check(libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))?;
         libc::prctl(libc::PR_SET_NAME, c"optimus-runner".as_ptr(), 0, 0, 0);
         for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE, libc::SIGUSR1, libc::SIGUSR2] {
             libc::signal(signal, libc::SIG_IGN);
         }
-        // Inherited as ignored, it would bury our children before we know how they ended.
+        // If SIGCHLD were inherited as ignored, children would be reaped automatically and their status lost.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);
         close_others(&[lock]);
     }
-    // The last to be killed when the host is out of memory: it knows what happened.
+    // Make the runner the OOM killer's last choice, because it records what happened.
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
     Ok(())
 }
 
-/// Leaves the service that the agent is, if it is one: systemd ends a service with all that is in its control group, also what
-/// is to outlive it.
+/// Leaves the cgroup of the agent's systemd service, if any. systemd stops a service by killing its whole cgroup, and
+/// the runner must outlive the agent.
 pub fn leave_service() {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let only_v2 = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
     for top in groups.lines().filter_map(|line| way_out(line, only_v2)) {
-        // Who may not leave depends on the service: `KillMode=process` spares it too.
+        // If this is not permitted, `KillMode=process` on the service also spares the runner.
         let left = OpenOptions::new().write(true).open(format!("{top}/cgroup.procs"));
         let _ = left.and_then(|mut procs| procs.write_all(b"0"));
     }
 }
 
-/// Where a process goes to be in no service, if it is in one as `ID:CONTROLLERS:/PATH` of its groups says. systemd knows its services
-/// by the tree of v2, or by one of its own.
+/// Returns the root cgroup to move to, if the `ID:CONTROLLERS:/PATH` line places the process in a service. systemd
+/// tracks services in the v2 hierarchy or in its own named one.
 fn way_out(line: &str, only_v2: bool) -> Option<&'static str> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next()?, parts.next()?);
@@ -56,8 +56,8 @@ fn way_out(line: &str, only_v2: bool) -> Option<&'static str> {
     path.contains(".service").then_some(top)
 }
 
-/// `/dev/null` for stdio. Gives the former stdout, on which the agent waits for one word. Errors before this are still
-/// heard on stderr.
+/// Redirects stdio to `/dev/null`. Returns the original stdout, on which the agent waits for the start result. Earlier
+/// errors still reach stderr.
 pub fn leave_stdio() -> io::Result<OwnedFd> {
     // SAFETY: as in `detach`; `starter` and `null` are fresh descriptors.
     unsafe {
@@ -79,14 +79,14 @@ unsafe fn close_others(keep: &[RawFd]) {
     for fd in keep.into_iter().chain([-1]) {
         let last = if fd < 0 { u32::MAX } else { fd as u32 - 1 };
         if last >= from {
-            // SAFETY: closing descriptors nobody in this process uses.
+            // SAFETY: closes only descriptors that nothing in this process uses.
             unsafe { libc::syscall(libc::SYS_close_range, from, last, 0) };
         }
         from = (fd + 1) as u32;
     }
 }
 
-/// SIGCHLD as a descriptor.
+/// A signalfd for SIGCHLD.
 pub struct ChildSignals(OwnedFd);
 
 impl ChildSignals {
@@ -104,14 +104,14 @@ impl ChildSignals {
     pub fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
-    /// Takes what is waiting; what it says is read from `waitpid`.
+    /// Discards pending signals. The details come from `waitpid`.
     pub fn clear(&self) {
         let mut buffer = [0u8; 128 * 4];
         while read(self.0.as_raw_fd(), &mut buffer).is_ok_and(|n| n > 0) {}
     }
 }
 
-/// Reaps everything that has ended; gives the wait status of `main` if it is among them, and tells `others` of the rest.
+/// Reaps all exited children. Returns the wait status of `main` if it is among them, and calls `others` for the rest.
 pub fn reap(main: u32, mut others: impl FnMut(u32, i32)) -> Option<i32> {
     let mut found = None;
     loop {
@@ -133,22 +133,22 @@ pub fn reap_others() {
     reap(0, |_, _| {});
 }
 
-/// The session a process belongs to.
+/// Returns a process's session ID.
 pub fn session(pid: u32) -> Option<u32> {
     // SAFETY: plain getsid(2).
     u32::try_from(unsafe { libc::getsid(pid as i32) }).ok()
 }
 
-/// Reads from a socket, with the descriptors that come along.
+/// Reads from a socket, collecting passed descriptors in `files`.
 pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io::Result<usize> {
-    /// Room for more than anybody should send; what does not fit the kernel closes.
+    /// Space for more descriptors than a client should send. The kernel closes any excess.
     const CONTROL: usize = 64;
     #[repr(C, align(8))]
     struct Control([u8; CONTROL]);
     let mut control = Control([0; CONTROL]);
     let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-    // SAFETY: `message` points to buffers that outlive the call; the control messages are walked with the C library's own
-    // macros, and each descriptor in them is ours alone.
+    // SAFETY: `message` points to buffers that outlive the call. The control messages are walked with libc's macros,
+    // and this process owns each descriptor in them.
     unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
         (message.msg_iov, message.msg_iovlen) = (&mut piece, 1);
@@ -170,7 +170,7 @@ pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io
     }
 }
 
-/// Rings at a time since boot, suspend counted.
+/// A timer that fires at a time since boot, including suspend (`CLOCK_BOOTTIME`).
 pub struct BootTimer {
     fd: OwnedFd,
     at_ms: u64,
@@ -186,11 +186,11 @@ impl BootTimer {
         Ok(timer)
     }
     pub fn set(&mut self, at_ms: u64) {
-        // All zero would switch it off.
+        // Zero would disarm the timer.
         self.at_ms = at_ms.max(1);
         let at = libc::timespec { tv_sec: (self.at_ms / 1000) as _, tv_nsec: (self.at_ms % 1000 * 1_000_000) as _ };
         let once = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value: at };
-        // SAFETY: plain call on memory of ours. It fails for times that are none only.
+        // SAFETY: plain call on our own memory. It fails only for invalid times.
         unsafe { libc::timerfd_settime(self.fd.as_raw_fd(), libc::TFD_TIMER_ABSTIME, &once, std::ptr::null_mut()) };
     }
     pub fn fd(&self) -> RawFd {
@@ -215,10 +215,10 @@ pub fn exit_signal(status: i32) -> Option<i32> {
     libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status))
 }
 
-/// Sends a signal; a process that is gone is what was wanted.
+/// Sends a signal. A process that is already gone is not an error.
 pub fn kill(pid: i32, signal: i32) {
     if pid == 0 || pid == -1 {
-        return; // never ourselves, never everyone
+        return; // never signal our own group or all processes
     }
     // SAFETY: plain kill(2).
     unsafe { libc::kill(pid, signal) };
@@ -230,7 +230,7 @@ pub fn read(fd: RawFd, buffer: &mut [u8]) -> io::Result<usize> {
     if n < 0 { Err(io::Error::last_os_error()) } else { Ok(n as usize) }
 }
 
-/// A pipe; the read end does not block.
+/// Creates a close-on-exec pipe and returns its read and write ends.
 pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let mut fds = [0; 2];
     // SAFETY: pipe2 fills both.
@@ -254,26 +254,27 @@ pub fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// What one `poll` waits for.
+/// The descriptors for one `poll` call.
 pub struct PollSet(Vec<libc::pollfd>);
 
 impl PollSet {
     pub fn new() -> Self {
         PollSet(Vec::with_capacity(8))
     }
-    /// Adds a descriptor to read from; a place is taken even for `None`, so that places are known.
+    /// Adds a descriptor to poll for input and returns its index. `None` also takes an index, so that indexes are
+    /// stable.
     pub fn add(&mut self, fd: Option<RawFd>) -> usize {
         self.0.push(libc::pollfd { fd: fd.unwrap_or(-1), events: libc::POLLIN, revents: 0 });
         self.0.len() - 1
     }
     pub fn wait(&mut self, timeout: Option<Duration>) {
-        // Rounded up: waking a little early would spin until the time is there.
+        // Round up: waking slightly early would spin until the deadline.
         let ms = timeout.map_or(-1, |t| t.as_millis().saturating_add(1).min(i32::MAX as u128) as i32);
         // SAFETY: the slice is valid for its length.
         match check(unsafe { libc::poll(self.0.as_mut_ptr(), self.0.len() as libc::nfds_t, ms) }) {
             Ok(_) => {}
             Err(e) if e.kind() == io::ErrorKind::Interrupted => self.none_ready(),
-            // The kernel has no memory for it now. A workload is not given up for that.
+            // The kernel is temporarily out of memory, which is no reason to abandon the workload.
             Err(_) => {
                 self.none_ready();
                 pause(Duration::from_millis(10));

@@ -1,4 +1,4 @@
-//! What becomes of a workload's output: lines, segments, a flood, a full disk.
+//! Tests of a workload's output: lines, segments, floods and a full disk.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -46,7 +46,7 @@ fn a_line_of_a_mebibyte_becomes_pieces_and_loses_nothing() {
     assert_eq!(lines.len(), pieces + 1, "its end is no empty line more");
     assert!(lines[..pieces].iter().all(|l| l.len() == LINE_MAX && l.bytes().all(|b| b == b'x')));
     assert_eq!(lines[pieces], "next");
-    // One byte more is a piece of its own; two ends are an empty line.
+    // One extra byte becomes a line of its own, and two newlines make an empty line.
     let mut run =
         Run::start(&shell("head -c 16385 /dev/zero | tr '\\0' y; echo; head -c 16384 /dev/zero | tr '\\0' z; echo; echo; echo end"));
     run.ended();
@@ -100,7 +100,7 @@ fn a_segment_that_was_begun_long_ago_is_followed_by_another_however_small_it_is(
 
 #[test]
 fn empty_lines_do_not_outgrow_a_segment() {
-    // Each becomes a line of its own with its time: seventeen times as much.
+    // The timestamp makes each empty line 17 times larger.
     let start = StartFile { log_segment: 8192, log_segments: 2, ..shell("yes '' | head -n 200000; echo last") };
     let mut run = Run::start(&start);
     run.ended();
@@ -110,7 +110,7 @@ fn empty_lines_do_not_outgrow_a_segment() {
     assert_eq!(texts(&run, 'O').last().unwrap(), "last");
 }
 
-/// A small disk of its own.
+/// A small tmpfs.
 struct SmallDisk {
     dir: PathBuf,
     _below: tempfile::TempDir,
@@ -127,7 +127,7 @@ impl SmallDisk {
         assert_eq!(mounted, 0, "mount: {}", std::io::Error::last_os_error());
         SmallDisk { dir, _below: temporary }
     }
-    /// Takes all the room there is.
+    /// Fills the disk completely.
     fn fill(&self) -> PathBuf {
         let path = self.dir.join("filler");
         let mut file = fs::File::create(&path).unwrap();
@@ -159,13 +159,13 @@ fn dropped(run: &Run) -> u64 {
 #[test]
 fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
     let disk = SmallDisk::new(1 << 20);
-    // Prints a numbered line for every one it is sent a signal for.
+    // Prints a numbered line for each signal it receives.
     let mut run = disk.run(&shell("n=0; trap 'n=$((n+1)); echo line $n' USR1; echo begin; while :; do sleep 0.01; done"));
     assert_eq!(run.word(), "started");
     run.says("begin");
     let filler = disk.fill();
     let print = || assert_eq!(run.ask(Request::Signal { signal: libc::SIGUSR1 }), "ok");
-    // What is left of the last page takes some lines yet.
+    // The rest of the last page still holds a few lines.
     let lost = until("a line is lost", || {
         print();
         Some(dropped(&run)).filter(|&n| n >= 3)
@@ -182,7 +182,7 @@ fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
     let told = lines.iter().position(|(_, text)| text.starts_with("[optimus: ")).unwrap();
     let count: u64 = lines[told].1.trim_start_matches("[optimus: ").split(' ').next().unwrap().parse().unwrap();
     assert!(count >= lost);
-    // What was told is exactly what is missing at that place.
+    // The reported count is exactly the number of lines missing at that point.
     let number = |(_, text): &(char, String)| text.strip_prefix("line ").map_or(0, |n| n.parse::<u64>().unwrap());
     assert_eq!(number(&lines[told + 1]) - number(&lines[told - 1]) - 1, count, "{lines:#?}");
     assert_eq!(dropped(&run), count);
@@ -195,7 +195,7 @@ fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
 #[test]
 fn the_end_is_recorded_on_a_disk_that_somebody_else_has_filled() {
     let disk = SmallDisk::new(1 << 20);
-    // It has no line of its own to give up, and no byte is free.
+    // There is no log segment to delete, and no free byte.
     let mut run = disk.run(&program("sleep"));
     assert_eq!(run.word(), "started");
     disk.fill();
@@ -222,7 +222,7 @@ fn a_run_that_cannot_be_recorded_is_no_run() {
     let disk = SmallDisk::new(256 << 10);
     let dir = disk.dir.join("run");
     fs::create_dir(&dir).unwrap();
-    // Just this name cannot be written; the room for the exit is there.
+    // Only this name is unwritable. The exit record's space can still be reserved.
     fs::create_dir(dir.join(".run.new")).unwrap();
     let mark = disk.dir.join("pid");
     let start = shell(&format!("echo $$ > {}; exec sleep 1000", mark.display()));

@@ -1,4 +1,5 @@
-//! The runner with real processes: ends, killing, records, what the program is started with. See `output.rs` for logs.
+//! Tests of the runner with real processes: exits, killing, records and the program's initial state. See `output.rs`
+//! for logs.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -15,7 +16,7 @@ use support::{Run, code_of, command, descendants, gone, leak_descriptors, proc_n
 fn a_program_that_ignores_the_stop_is_killed_after_the_grace_with_all_it_has_started() {
     let mut run = Run::start(&program("stubborn 5"));
     run.says("escaped");
-    // The program, a child, five that left its session; those between are dying.
+    // The program, one child and five processes that left its session. Their intermediate parents are exiting.
     let pids = until("all are there", || {
         let pids = descendants(run.runner.id());
         (pids.iter().filter(|&&pid| !gone(pid)).count() == 7).then_some(pids)
@@ -45,7 +46,7 @@ fn a_program_that_obeys_leaves_at_once_and_its_detached_children_with_it() {
 fn a_later_stop_brings_the_end_nearer_only() {
     let mut run = Run::start(&program("stubborn 0"));
     run.says("escaped");
-    // All in one piece: once the first has run out nobody is there to be asked.
+    // Send all at once, because the runner is gone after the first grace period.
     let stop = |grace_ms| Request::Stop { signal: libc::SIGTERM, grace_ms }.encode();
     let mut client = run.connect();
     client.send([stop(400), stop(3_600_000), stop(u64::MAX)].concat().as_bytes());
@@ -55,7 +56,7 @@ fn a_later_stop_brings_the_end_nearer_only() {
     assert_eq!(signal_of(&run.ended()), Some(libc::SIGKILL));
 }
 
-/// Milliseconds since boot, as leases are told.
+/// Milliseconds since boot, the unit of lease expiries.
 fn since_boot() -> u64 {
     let uptime = fs::read_to_string("/proc/uptime").unwrap();
     (uptime.split(' ').next().unwrap().parse::<f64>().unwrap() * 1000.0) as u64
@@ -72,7 +73,7 @@ fn one_with_a_lease_is_killed_at_its_end_and_lives_on_while_it_is_renewed() {
     assert!(since_boot() >= began + 5_990, "the second lease counts");
     assert!(exit.lease_over && signal_of(&exit) == Some(libc::SIGKILL), "{exit:?}");
     assert!(pids.iter().all(|&pid| gone(pid)), "all of it, asked or not");
-    // One that is over as it starts never does anything.
+    // A lease that has already expired kills the run at once.
     let mut late = Run::start(&StartFile { lease_until_ms: Some(1), ..program("stubborn 0") });
     assert!(late.ended().lease_over);
 }
@@ -81,7 +82,7 @@ fn one_with_a_lease_is_killed_at_its_end_and_lives_on_while_it_is_renewed() {
 fn the_lease_of_a_container_is_kept_without_a_program_and_nothing_may_start_after_it() {
     let began = since_boot();
     let keeper = |until_ms| {
-        let container = Some("0".repeat(64)); // nobody's
+        let container = Some("0".repeat(64)); // no such container
         let run = Run::start(&StartFile { attempt: 1, container, lease_until_ms: Some(until_ms), ..StartFile::default() });
         fs::write(run.dir.join(GATE), "").unwrap();
         run
@@ -96,7 +97,7 @@ fn the_lease_of_a_container_is_kept_without_a_program_and_nothing_may_start_afte
     assert!(!told.ended().lease_over && !told.dir.join(GATE).exists());
 }
 
-/// A host that slept for ten minutes, as its processes see it: the clock that counts that is ahead of the one that does not.
+/// Simulates ten minutes of suspend: the boot clock is ahead of the monotonic clock.
 #[test]
 fn time_that_the_host_slept_counts_for_a_lease() {
     const SLEPT_SECONDS: u64 = 600;
@@ -150,7 +151,7 @@ fn a_stop_that_comes_while_it_starts_is_not_lost() {
     let mut run = Run::spawn(&program("stubborn 0"));
     let socket = run.dir.join(SOCKET);
     until("the socket", || socket.exists().then_some(()));
-    // The socket is there before the program is; the answer comes when there is something to stop.
+    // The socket exists before the program does. The reply comes once there is something to stop.
     until("it listens", || std::os::unix::net::UnixStream::connect(&socket).ok());
     assert_eq!(run.ask(Request::Kill), "ok");
     assert_eq!(run.word(), "started");
@@ -175,7 +176,7 @@ fn the_exit_is_kept_when_nobody_listens_and_tells_code_and_signal() {
     let exit = run.ended();
     assert_eq!((code_of(&exit), signal_of(&exit)), (Some(7), None));
     assert!(!run.dir.join(SOCKET).exists());
-    // 137 is only a number.
+    // Exit code 137 is not interpreted as a signal.
     let mut run = Run::start(&shell("exit 137"));
     let exit = run.ended();
     assert!(matches!(exit.end, End::Exited { code: Some(137), signal: None, oom_kills: 0, .. }), "{exit:?}");
@@ -224,7 +225,7 @@ fn a_second_runner_on_the_same_directory_is_refused() {
     assert!(String::from_utf8_lossy(&third.stderr).contains("has ended already"), "{third:?}");
 }
 
-/// Whether or not an agent is still there to delete it: secrets are in it.
+/// The start file holds secrets, so the runner deletes it without relying on an agent.
 #[test]
 fn what_a_runner_was_told_is_on_no_disk_any_more_once_it_runs() {
     let run = Run::start(&program("sleep"));
@@ -282,7 +283,7 @@ fn every_failure_to_start_has_its_step_and_errno() {
         (command(&[here]), Step::Exec, libc::EACCES, here),
         (command(&[&no_format]), Step::Exec, libc::ENOEXEC, &*no_format),
         (command(&[&no_interpreter]), Step::Exec, libc::ENOENT, &*no_interpreter),
-        // One that may not be executed does not hide that it was found, nor one further on in PATH.
+        // A non-executable match is reported as found, and does not stop the search through PATH.
         (path(&format!("/no:{here}:/nowhere"), "plain"), Step::Exec, libc::EACCES, "plain"),
         (StartFile { cwd: "/no/such/dir".into(), ..command(&["true"]) }, Step::Directory, libc::ENOENT, "/no/such/dir"),
         (StartFile { cwd: plain.clone(), ..command(&["true"]) }, Step::Directory, libc::ENOTDIR, &*plain),
@@ -306,7 +307,7 @@ fn a_program_that_was_just_written_is_started_once_nobody_has_it_open() {
     let fresh = dir.path().join("echo");
     fs::copy("/bin/echo", &fresh).unwrap();
     let fresh = fresh.to_str().unwrap();
-    // What is started before it leaves behind somebody who has it open for writing a moment longer.
+    // The `before` command leaves a process that keeps the file open for writing a moment longer.
     let open = format!("exec 9>>{fresh}; sleep 0.1 &");
     let before = vec![vec!["/bin/sh".to_owned(), "-c".to_owned(), open]];
     let mut run = Run::start(&StartFile { before, ..command(&[fresh, "hello"]) });
@@ -325,16 +326,16 @@ fn the_program_is_started_with_exactly_what_was_said() {
     start.nofile = Some(77);
     start.cwd = "/usr".into();
     let mut run = Run::spawn_in(&start, temporary, dir, |command| {
-        // What a careless agent might leave open, next to the lock and the starter's pipe and far away.
+        // Descriptors that an agent might leak, both next to the lock and the starter's pipe and far from them.
         leak_descriptors(command, 3, 9);
         leak_descriptors(command, 200, 203);
-        // SAFETY: signal(2) and sigprocmask(2) in the child before exec: what must not be inherited.
+        // SAFETY: signal(2) and sigprocmask(2) in the child before exec. They set state that must not be inherited.
         unsafe {
             use std::os::unix::process::CommandExt;
             command.pre_exec(|| {
                 libc::signal(libc::SIGUSR1, libc::SIG_IGN);
                 libc::signal(libc::SIGCHLD, libc::SIG_IGN);
-                // One that the C library keeps for itself, past which it does not let us: SIG_IGN is 1.
+                // A signal that libc reserves, so it needs the raw system call. SIG_IGN is 1.
                 let ignore = [1u64, 0, 0, 0, 0, 0, 0, 0];
                 libc::syscall(libc::SYS_rt_sigaction, 32, ignore.as_ptr(), std::ptr::null_mut::<u64>(), 8usize);
                 let mut set: libc::sigset_t = std::mem::zeroed();
@@ -407,11 +408,11 @@ fn a_runner_is_small_and_idle() {
     let wakes = |pid| proc_number(pid, "status", "voluntary_ctxt_switches");
     let ran = || fs::read_to_string(format!("/proc/{runner}/schedstat")).unwrap().split(' ').next().unwrap().parse::<u64>().unwrap();
     let before = (wakes(runner), ran());
-    // A measurement, not a wait for something.
+    // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(1));
     let (woken, busy) = (wakes(runner) - before.0, Duration::from_nanos(ran() - before.1));
     println!("an idle runner was woken {woken} times in a second and ran for {busy:?}");
-    // Once perhaps for the client that has just left.
+    // It may wake once for the client that has just disconnected.
     assert!(woken <= 1 && busy < Duration::from_millis(5));
 }
 
@@ -425,18 +426,18 @@ fn garbage_and_many_clients_disturb_nobody() {
     }
     client.send(b"\xff\xfe\x00\n");
     assert!(client.line().starts_with("error "));
-    // In pieces, and several at once.
+    // A request in pieces, and several requests at once.
     client.send(b"sta");
     client.send(b"tus\nstatus\n");
     assert!(client.line().starts_with("status ") && client.line().starts_with("status "));
-    // A line without an end is not kept.
+    // An unterminated line is not buffered indefinitely.
     client.try_send(&[b'x'; 4096]);
     while client.line().starts_with("error ") {}
-    // Who never reads is not waited for.
+    // A client that never reads is dropped.
     let mut deaf = run.connect();
     let flood = b"status\n".repeat(1000);
     until("the deaf one is dropped", || (!deaf.try_send(&flood)).then_some(()));
-    // Many at once: the last is answered, and none costs for ever.
+    // With many clients, the newest is answered and old ones are evicted.
     let mut crowd: Vec<_> = (0..100).map(|_| run.connect()).collect();
     let mut last = run.connect();
     last.send(b"status\n");

@@ -1,16 +1,17 @@
-//! A directory of its own for a run: copied, and shared below the surface where the file system can do that.
+//! Copies an artifact into a run's private directory, using reflinks where the file system supports them.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, lchown, symlink};
 use std::path::Path;
 
-/// User and group that files are given to.
+/// The UID and GID that copied files get.
 pub type Owner = (u32, u32);
 
-/// Copies `from` to the new directory `to`, links as links. Blocking.
+/// Copies `from` to the new directory `to`, preserving symlinks. Blocking.
 ///
-/// `from` is a tree this agent unpacked; the kernel clones its files where it can (btrfs, XFS), so that a copy takes no room.
+/// `from` is a tree that this agent unpacked. The kernel clones its files where it can (btrfs, XFS), so the copy takes
+/// no space.
 pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()> {
     let own = |path: &Path| owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)));
     fs::DirBuilder::new().mode(0o755).create(to)?;
@@ -31,7 +32,7 @@ pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()>
     own(to)
 }
 
-/// Bytes of all files below; unreadable ones count nothing. Blocking.
+/// Returns the total size of the files below `dir`. Unreadable ones count as 0. Blocking.
 pub fn size_of(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let size = |entry: fs::DirEntry| match entry.metadata() {

@@ -1,4 +1,4 @@
-//! An artifact from a server, over the connection this agent has; gone on with where it broke off.
+//! Downloads an artifact over the agent's server connection, resuming after interruptions.
 
 use std::fs;
 use std::io;
@@ -14,19 +14,20 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::{Artifacts, ServerLink};
 
-/// Longest time until an artifact is here. A server that has to fetch it itself counts too.
+/// Time limit for a download, including the time the server needs to fetch the artifact itself.
 pub const FETCH_WITHIN: Duration = Duration::from_secs(900);
-/// Longest silence of a server.
+/// Maximum wait for the next data from the server.
 const SILENT: Duration = Duration::from_secs(30);
-/// Pause after a try that failed.
+/// Delay after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Longest answer before the file.
+/// Maximum size of the response that precedes the file.
 const HEAD_MAX: usize = 4 << 10;
-/// Bytes taken from the stream at once.
+/// Bytes read from the stream at a time.
 const STEP: usize = 256 << 10;
 
 impl Artifacts {
-    /// Gets the whole file, checked. Gives whether a build made it. The error says what was in the way last.
+    /// Downloads and verifies the whole file. Returns whether a build produced it. The error describes the last
+    /// failure.
     pub(super) async fn fetch(&self, digest: Digest) -> Result<bool, String> {
         let clock = &self.env.clock;
         let mut link = self.link.subscribe();
@@ -71,7 +72,7 @@ impl Artifacts {
             writer.finish()?;
             reader.next().await
         };
-        // The server may have to fetch it first.
+        // The server may have to fetch the artifact first.
         let head = match tokio::time::timeout(FETCH_WITHIN, asked).await.map_err(|_| "the server does not answer")? {
             Ok(Some(Message::ArtifactHead(head))) => head,
             Ok(Some(Message::Refused(Refused { message, .. }))) => return Err(message),

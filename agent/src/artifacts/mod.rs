@@ -1,10 +1,10 @@
-//! The artifacts this node's copies run from.
+//! The node's cache of the artifacts that its replicas run from.
 //!
 //! ```text
-//! server -> partial/DIGEST (fetch) -> checked -> trees/DIGEST (unpacked once) -> a directory of its own for each run (copy)
+//! server -> partial/DIGEST (fetch) -> verified -> trees/DIGEST (unpacked once) -> a private directory for each run (copy)
 //! ```
-//! A tree is only a cache: a run never touches it, so any of them may go at any time nobody copies it. The longest unused
-//! go first when there are too many.
+//! Runs never touch an unpacked tree, so a tree may be evicted whenever it is not being copied. The least recently used
+//! go first.
 
 mod copy;
 mod fetch;
@@ -29,38 +29,38 @@ pub use self::fetch::FETCH_WITHIN;
 
 const TREES: &str = "trees";
 const PARTIAL: &str = "partial";
-/// What all trees may take together, as far as nobody uses them.
+/// Size limit of all trees together. Trees in use are not evicted.
 const TREES_BYTES_MAX: Bytes = Bytes::mib(20 * 1024);
-/// A tree unused for so long goes.
+/// A tree that is unused for this long is evicted.
 const TREE_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The connection to a server, while there is one.
+/// The current connection to a server.
 #[derive(Debug, Clone)]
 pub struct ServerLink {
     pub connection: quinn::Connection,
-    /// Of the protocol.
+    /// Protocol version.
     pub version: u16,
 }
 
-/// Why there is no tree of an artifact.
+/// The reason an artifact could not be fetched or unpacked.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ArtifactError(String);
 
-/// One artifact on this node.
+/// State of one artifact that is in use.
 #[derive(Debug, Default)]
 struct Entry {
-    /// One fetches; the others wait for it.
+    /// Held while fetching, so that other users wait.
     work: Arc<tokio::sync::Mutex<()>>,
-    /// Runs that are being given a copy of it, or wait for it.
+    /// Number of runs that are copying the artifact or waiting for it.
     users: usize,
-    /// Fetched so far, and in all.
+    /// Bytes fetched and total bytes.
     progress: Option<(Bytes, Bytes)>,
-    /// Why it did not come, and the most that had come by then.
+    /// The last fetch error, and the most bytes that had been fetched by then.
     trouble: Option<(String, Bytes)>,
 }
 
-/// Fetches artifacts and keeps them unpacked.
+/// Fetches artifacts and caches them unpacked.
 pub struct Artifacts {
     dir: PathBuf,
     env: Env,
@@ -75,7 +75,7 @@ impl std::fmt::Debug for Artifacts {
 }
 
 impl Artifacts {
-    /// Deletes what an agent that died left half unpacked.
+    /// Opens the cache and deletes trees that a previous agent left half unpacked.
     pub fn open(dir: &Path, env: Env) -> io::Result<Arc<Self>> {
         for part in [TREES, PARTIAL] {
             optimus_host::files::create_private_dir(&dir.join(part))?;
@@ -91,7 +91,7 @@ impl Artifacts {
         Ok(Arc::new(artifacts))
     }
 
-    /// There is another connection to the servers, or none.
+    /// Sets or clears the connection to the servers.
     pub fn connected(&self, link: Option<ServerLink>) {
         self.link.send_replace(link);
     }
@@ -100,14 +100,14 @@ impl Artifacts {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How much of an artifact has come, in steps of a tenth, while it is being fetched.
+    /// Returns the fetched and total bytes of an artifact that is being fetched, in steps of 10%.
     pub fn progress(&self, digest: Digest) -> Option<(Bytes, Bytes)> {
         let (done, total) = self.lock().get(&digest)?.progress.filter(|(_, total)| total.0 > 0)?;
         let step = (total.0 / 10).max(1);
         Some((Bytes(done.0 / step * step), total))
     }
 
-    /// Why it does not come, until more has come than when that was so. It is being tried again.
+    /// Returns the last error of a fetch that is being retried, until the fetch gets further than it was at that error.
     pub fn trouble(&self, digest: Digest) -> Option<String> {
         let entries = self.lock();
         let entry = entries.get(&digest)?;
@@ -116,7 +116,7 @@ impl Artifacts {
         (have <= *had).then(|| why.clone())
     }
 
-    /// It is on its way, or waits for a server: nothing has begun that could not be left.
+    /// Whether the artifact is being fetched or is waiting for a server. The start can still be abandoned safely then.
     pub fn is_fetching(&self, digest: Digest) -> bool {
         self.lock().get(&digest).is_some_and(|entry| entry.progress.is_some())
     }
@@ -142,7 +142,7 @@ impl Artifacts {
         (Tree { artifacts: self.clone(), digest }, entry.work.clone())
     }
 
-    /// What is in an artifact, unpacked; fetched if it is not here yet.
+    /// Returns the unpacked artifact, fetching it if necessary.
     pub async fn tree(self: &Arc<Self>, digest: Digest) -> Result<Tree, ArtifactError> {
         let (tree, work) = self.hold(digest);
         let _one_at_a_time = work.lock().await;
@@ -163,7 +163,7 @@ impl Artifacts {
         Ok(tree)
     }
 
-    /// The file of an artifact as it came, for one that is no tree. It goes with what is given.
+    /// Fetches an artifact that is not a tree, without unpacking it. The file is deleted when the result is dropped.
     pub async fn file(self: &Arc<Self>, digest: Digest) -> Result<ArtifactFile, ArtifactError> {
         let (held, work) = self.hold(digest);
         let one_at_a_time = work.lock_owned().await;
@@ -178,7 +178,7 @@ impl Artifacts {
         self.dir.join(PARTIAL).join(digest.to_string())
     }
 
-    /// Blocking.
+    /// Unpacks a fetched artifact into the cache. Blocking.
     fn unpack(&self, digest: Digest, built: bool) -> Result<(), ArtifactError> {
         let (partial, path) = (self.partial_path(digest), self.tree_path(digest));
         let fresh = path.with_extension("new");
@@ -197,12 +197,13 @@ impl Artifacts {
         Ok(())
     }
 
-    /// Deletes what was being fetched, or unpacked for an engine, when its run was given up. Blocking.
+    /// Deletes files that were being fetched, or unpacked for a container engine, when their run was abandoned.
+    /// Blocking.
     fn sweep_partial(&self) -> io::Result<()> {
         for entry in fs::read_dir(self.dir.join(PARTIAL))? {
             let path = entry?.path();
             let digest = path.file_stem().and_then(|name| name.to_str()?.parse::<Digest>().ok());
-            let entries = self.lock(); // nobody begins with it meanwhile
+            let entries = self.lock(); // prevents a new fetch from starting
             if digest.is_none_or(|digest| entries.get(&digest).is_none_or(|entry| entry.users == 0)) {
                 fs::remove_file(&path)?;
             }
@@ -210,7 +211,7 @@ impl Artifacts {
         Ok(())
     }
 
-    /// Deletes trees nobody uses, the longest unused first. Blocking.
+    /// Evicts unused trees, least recently used first. Blocking.
     fn sweep(&self) -> io::Result<()> {
         self.sweep_partial()?;
         let mut trees = Vec::new();
@@ -228,7 +229,7 @@ impl Artifacts {
             if kept <= TREES_BYTES_MAX.0 && unused < TREE_KEPT {
                 continue;
             }
-            // Taken away under the lock, so that nobody begins to copy it.
+            // Rename under the lock, so that no run starts to copy the tree.
             let gone = path.with_extension("new");
             let entries = self.lock();
             if entries.get(&digest).is_none_or(|entry| entry.users == 0) {
@@ -241,7 +242,7 @@ impl Artifacts {
     }
 }
 
-/// The file of an artifact.
+/// A fetched artifact file, deleted on drop.
 #[derive(Debug)]
 pub struct ArtifactFile {
     path: PathBuf,
@@ -263,7 +264,7 @@ impl Drop for ArtifactFile {
     }
 }
 
-/// The content of an artifact, kept while this lives.
+/// An unpacked artifact. It is not evicted while this handle exists.
 #[derive(Debug)]
 pub struct Tree {
     artifacts: Arc<Artifacts>,
@@ -323,7 +324,7 @@ mod tests {
         came(40);
         assert_eq!(artifacts.trouble(digest), None);
         artifacts.set_trouble(digest, Some("no space".to_owned()));
-        came(30); // begun again
+        came(30); // restarted
         assert_eq!(artifacts.trouble(digest).as_deref(), Some("no space"));
         came(50);
         assert_eq!(artifacts.trouble(digest), None, "there is room again");

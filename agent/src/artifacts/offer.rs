@@ -1,4 +1,4 @@
-//! What a build of this node made, to a server.
+//! Uploads an artifact that was built on this node to a server.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
 use super::{Artifacts, ServerLink};
 
-/// Longest time until the servers have it.
+/// Time limit for the upload, including replication to other servers.
 const OFFERED_WITHIN: Duration = Duration::from_secs(900);
-/// Longest silence of a server: it may wait for the others.
+/// Maximum wait for a server, which may itself be waiting for the other servers.
 const SILENT: Duration = Duration::from_secs(150);
 const PAUSE: Duration = Duration::from_millis(500);
 const ANSWER_MAX: usize = 4 << 10;
 const STEP: usize = 256 << 10;
 
 impl Artifacts {
-    /// Gives the servers an artifact, until most of them have it. The error says what was in the way last.
+    /// Uploads an artifact, retrying until a majority of servers has it. The error describes the last failure.
     pub async fn offer(&self, offer: &ArtifactOffer, file: &Path) -> Result<(), String> {
         let clock = &self.env.clock;
         let mut link = self.link.subscribe();

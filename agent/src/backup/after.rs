@@ -1,7 +1,8 @@
-//! The command after a backup. From when the one before it begins it is owed: that may have stopped something, or filled a disk.
+//! Guarantees that the post-backup hook runs. It is due from the moment the pre-backup hook starts, which may have
+//! stopped something or filled a disk.
 //!
-//! So that is noted on the disk. If the agent dies, the next one runs the command once there is a copy, whether somebody still wants the
-//! backup or not. One that begins before sees to it itself.
+//! The pending hook is recorded on disk. If the agent dies, the next one runs it as soon as a replica is running,
+//! whether or not the backup is still wanted. A backup that starts earlier takes over that duty.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,21 +20,22 @@ use super::{Backups, inside};
 use crate::alloc::worker::Context;
 use crate::attach::Live;
 
-/// Holds a note for each workload, in the agent's own directory.
+/// Directory in the agent's backup directory, with one record per workload.
 const OWED: &str = ".after";
-/// How often it is looked whether there is a copy, and for how long.
+/// Interval between checks for a running replica. `REPLICA_TIMEOUT` limits the total wait.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const COPY_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
-/// Commands that an earlier agent owes. Empty: it was run, or a backup that has begun since sees to it.
+/// Hooks left pending by a previous agent. An empty command has been run, or taken over by a later backup.
 pub(super) type Owed = BTreeMap<WorkloadKey, Mutex<Vec<String>>>;
 
-/// Names hold no dot.
+/// Returns the path of a workload's record. It is unambiguous, because names contain no dots.
 fn note_of(own_dir: &Path, key: &WorkloadKey) -> PathBuf {
     own_dir.join(OWED).join(format!("{}.{}.{}", key.project, key.environment, key.workload))
 }
 
-/// What the notes say. One that is not whole was not written when its agent died: nothing had begun.
+/// Loads the pending hooks. An incomplete record is ignored: the agent died while writing it, before anything had
+/// started.
 pub(super) fn owed(own_dir: &Path) -> Owed {
     let read = |note: fs::DirEntry| serde_json::from_slice::<(WorkloadKey, Vec<String>)>(&fs::read(note.path()).ok()?).ok();
     let notes = fs::read_dir(own_dir.join(OWED)).into_iter().flatten().flatten();
@@ -41,7 +43,7 @@ pub(super) fn owed(own_dir: &Path) -> Owed {
 }
 
 impl Backups {
-    /// Notes the command of a backup that is about to begin.
+    /// Records the post-backup hook of a backup that is about to start.
     pub(super) async fn owe(&self, key: &WorkloadKey, argv: &[String]) {
         if argv.is_empty() {
             return;
@@ -60,19 +62,19 @@ impl Backups {
         }
     }
 
-    /// It was run, with whatever success.
+    /// Removes the record after the hook has run, successfully or not.
     pub(super) fn paid(&self, key: &WorkloadKey) {
-        let _ = fs::remove_file(note_of(&self.own_dir, key)); // at worst it is run once more
+        let _ = fs::remove_file(note_of(&self.own_dir, key)); // at worst the hook runs again
     }
 
-    /// Runs what an earlier agent owes.
+    /// Runs the hooks that a previous agent left pending.
     pub fn run_owed(self: &Arc<Self>, ctx: &Arc<Context>) {
         for key in self.owed.keys() {
             let (this, key, shared) = (Arc::clone(self), key.clone(), Arc::clone(ctx));
             ctx.spawn("after a backup", async move {
                 tokio::select! {
                     () = this.pay(&key, &shared.live, &*shared.env.clock) => {}
-                    () = shared.detach.cancelled() => {} // the next agent does
+                    () = shared.detach.cancelled() => {} // the next agent runs it
                     () = shared.leave.cancelled() => {}
                 }
             });
@@ -84,7 +86,7 @@ impl Backups {
         let until = clock.monotonic() + COPY_WITHIN;
         loop {
             {
-                let mut argv = owed.lock().await; // a backup that is to begin waits for it
+                let mut argv = owed.lock().await; // a new backup waits for this lock
                 if argv.is_empty() {
                     return;
                 }

@@ -1,7 +1,8 @@
-//! Directories of this host that backups may read and restores replace: those that its operator lets a project have, in `node.toml`.
+//! Host directories that backups may read and restores may replace: those that the operator grants to a project in
+//! `node.toml`.
 //!
-//! We look as root at what others may change meanwhile. So only the operator's own path may have links in it; beyond that none
-//! is followed, here or by the worker.
+//! The agent accesses them as root while others can change them. Symlinks are therefore resolved only in the operator's
+//! own path. Below it, neither the agent nor the worker follows any.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,16 +14,17 @@ use optimus_common::backup::directory;
 use optimus_common::{Name, WorkloadKey};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
-/// By project: what it may have, with all that is below.
+/// The directories that each project may access, including everything below them.
 pub type Allowed = BTreeMap<Name, Vec<PathBuf>>;
 
-/// Opens a directory whose path leads through no link.
+/// Opens a directory, refusing any symlink in its path.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?.into())
 }
 
-/// Where a directory really is that a backup of `key` names; the error is for people.
+/// Checks that the workload `key` may access the directory `path`, and returns its real location. The error is
+/// human-readable.
 pub(super) fn find(allowed: &Allowed, data_dir: &Path, key: &WorkloadKey, path: &str) -> Result<PathBuf, String> {
     directory::check(path)?;
     let below = |root: &PathBuf| Some((root.clone(), Path::new(path).strip_prefix(root).ok()?.to_owned()));
@@ -41,10 +43,10 @@ pub(super) fn find(allowed: &Allowed, data_dir: &Path, key: &WorkloadKey, path: 
     Ok(at)
 }
 
-/// Whether a directory can change places with one that was restored below `volumes`. The error is for people.
+/// Checks that a directory can be swapped with one restored below `volumes`. The error is human-readable.
 pub(super) fn may_change_places(at: &Path, volumes: &Path) -> Result<(), String> {
     let device = |path: &Path| Some(open(path).ok()?.metadata().ok()?.dev());
-    // One that is gone is made anew, where it was.
+    // A missing directory is recreated in its parent.
     let there = device(at).or_else(|| device(at.parent()?));
     if there.is_some() && there == fs::metadata(volumes).ok().map(|meta| meta.dev()) {
         return Ok(());
@@ -67,7 +69,7 @@ mod tests {
         for made in [disk.join("site/files"), data.clone(), root.join("secret")] {
             fs::create_dir_all(made).unwrap();
         }
-        // The operator's own link is his own business; a workload's is not.
+        // The operator's symlink is trusted, but a workload's is not.
         symlink(&disk, root.join("srv")).unwrap();
         symlink(root.join("secret"), disk.join("site/link")).unwrap();
         let name = |text: &str| text.parse::<Name>().unwrap();

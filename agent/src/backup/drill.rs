@@ -1,7 +1,8 @@
-//! Proves that a backup can be restored: restores it where nothing else is, and has the workload's own check look at it.
+//! Restore drills: restores a backup into a scratch directory and runs the workload's own check on it.
 //!
-//! The check is a run of its own, with the workload's user, limits, image, sandbox and secrets, but no ports; it sees the
-//! restored volumes where a copy sees its own. For that they lie in an environment that nobody else can name.
+//! The check is a separate run with the workload's user, limits, image, sandbox and secrets, but no ports. It sees the
+//! restored volumes where a replica sees its own. To achieve that, they are put in a scratch environment that no user
+//! can name.
 
 use std::fs;
 use std::io;
@@ -22,22 +23,22 @@ use crate::alloc::worker::{Context, alloc_dir};
 use crate::driver::{Driver, Ended, StartRequest};
 use crate::logs;
 
-/// What environments of drills begin with. No user's goes on with this many hexadecimal digits.
+/// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
 const SCRATCH: &str = "drill-";
 const ID_DIGITS: usize = 32;
 
-/// A copy of the workload as this node was told of it, and what runs it.
+/// The allocation that a drill's check is modelled on, and its driver.
 pub struct Copy {
     pub alloc: Arc<DesiredAlloc>,
     pub driver: Arc<dyn Driver>,
 }
 
-/// The restored volumes; removed with it.
+/// The directory of the restored volumes, removed on drop.
 struct Scratch(PathBuf);
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // On a thread of its own: millions of files take their time, and the agent has to be heard meanwhile.
+        // Use a separate thread: removing millions of files takes long, and the agent must stay responsive.
         let dir = std::mem::take(&mut self.0);
         std::thread::spawn(move || remove(&dir));
     }
@@ -52,7 +53,7 @@ fn remove(dir: &Path) {
     }
 }
 
-/// Removes what drills left when an agent died.
+/// Removes scratch environments left by a previous agent.
 pub(super) fn sweep(volumes_dir: &Path) {
     let is_scratch =
         |name: &str| name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()));
@@ -88,9 +89,9 @@ impl Backups {
         let environment = environment.expect("letters, a dash and hexadecimal digits");
         let dir = self.volumes_dir.join(order.workload.project.as_str()).join(environment.as_str());
         let left = dir.clone();
-        let _ = tokio::task::spawn_blocking(move || remove(&left)).await; // what stays is told there
+        let _ = tokio::task::spawn_blocking(move || remove(&left)).await; // `remove` logs failures
         let scratch = Scratch(dir);
-        // By the log that is with the backup, and nothing else: so that is proved as well.
+        // Use only the WAL stored with the backup, so that the drill tests it too.
         let replay = match drill.until.map(|until| self.replay_alone(order, until)).transpose() {
             Ok(replay) => replay,
             Err(why) => return failed(FailureKind::Storage, why),
@@ -111,7 +112,7 @@ impl Backups {
                 bytes: restored.bytes,
                 total_bytes: Some(restored.bytes),
             }));
-            // Users of workloads pass through, as they do to their own volumes.
+            // Let workload users traverse the directory, as for their own volumes.
             if let Err(error) = fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o711)) {
                 return failed(FailureKind::Storage, format!("{}: {error}", scratch.0.display()));
             }
@@ -137,14 +138,15 @@ async fn check(
     let spec = alloc.spec().map_err(|error| format!("could not be started: {error}"))?;
     let spec = as_check(spec, drill.check.clone());
     let mut alloc = DesiredAlloc::clone(&alloc);
-    let id = AllocId(order.id.0); // asked again, it is the same run
+    let id = AllocId(order.id.0); // a repeated request reuses the same run
     alloc.id = id;
-    // As those of the copy. A check that needs one which cannot be made says so itself.
+    // Render the same config files as for the replica. If one cannot be rendered, a check that needs it fails on its
+    // own.
     let (files, _) = ctx.files.make(&alloc, &spec, 1);
     (alloc.key.environment, alloc.ports, alloc.spec) = (environment.clone(), vec![], Blob::of(&spec));
-    driver.reap(id, 1).await; // of an agent that died
+    driver.reap(id, 1).await; // left by a previous agent
     let dir = alloc_dir(&ctx.allocs_dir, id);
-    let _ = fs::remove_dir_all(&dir); // mostly there is none
+    let _ = fs::remove_dir_all(&dir); // usually absent
     let (alloc, spec, files, given_up) = (Arc::new(alloc), Arc::new(spec), files.map(Arc::new), CancellationToken::new());
     let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, given_up };
     let started = driver.start(request).await;
@@ -173,7 +175,7 @@ async fn check(
     driver.reap(id, 1).await;
     driver.clean_up(id, 1).await;
     ctx.files.place().remove(id, 1);
-    // What it wrote is in the answer.
+    // The relevant output is already in the result.
     if let Err(error) = fs::remove_dir_all(&dir)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -182,7 +184,8 @@ async fn check(
     ended
 }
 
-/// The workload's spec with another command, and without what would get in the way of its copies.
+/// Returns the workload's spec with the check as its command, and without anything that would interfere with its
+/// replicas.
 fn as_check(mut spec: WorkloadSpec, argv: Vec<String>) -> WorkloadSpec {
     spec.run = optimus_common::spec::Run::Argv(argv);
     spec.ports = vec![];

@@ -1,6 +1,6 @@
-//! What a command in a copy prints, as a backup; and what it printed, given back to another one.
+//! Dump-based backups: saves the output of a command in a replica, and restores it by piping it into another command.
 //!
-//! It is on the disk before anything is read of it, so that a command that failed leaves no backup behind.
+//! The dump is written to disk completely before it is backed up, so a failed command produces no backup.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -17,20 +17,20 @@ use tokio::sync::mpsc;
 use crate::attach::command::{Command, Input, Left, Output};
 use crate::driver::Run;
 
-/// The file, in a directory of its own.
+/// Name of the dump file, which has a directory of its own.
 pub const FILE: &str = "dump";
-/// Longest time of either command.
+/// Timeout of the dump and load commands.
 const LONGEST: Duration = Duration::from_secs(12 * 3600);
-/// As much as is kept of what a command says of itself.
+/// Bytes kept from the end of a command's diagnostic output.
 const SAID_MAX: usize = 4 << 10;
 const PIECE: usize = 64 << 10;
 
-/// A directory that goes with what is in it.
+/// A temporary directory, removed with its contents on drop.
 pub struct Spool(pub PathBuf);
 
 impl Spool {
     pub fn new(dir: PathBuf) -> std::io::Result<Self> {
-        let _ = fs::remove_dir_all(&dir); // of an agent that died; mostly there is none
+        let _ = fs::remove_dir_all(&dir); // may be left from a previous agent
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         Ok(Spool(dir))
     }
@@ -38,17 +38,18 @@ impl Spool {
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0); // unless it was moved
+        let _ = fs::remove_dir_all(&self.0); // it may have been moved
     }
 }
 
-/// What a command printed before a restore changed that; until the next one.
+/// A dump of the data as it was before a restore. It is kept until the next restore.
 pub struct Kept {
     dir: PathBuf,
     restore: String,
 }
 
-/// Says which restore it is of. It is written last, and before that changes anything.
+/// File that holds the ID of the restore that the dump belongs to. It is written last, and before the restore changes
+/// anything.
 const OF: &str = "of";
 
 impl Kept {
@@ -64,7 +65,7 @@ impl Kept {
         self.path().exists() && fs::read_to_string(self.dir.join(OF)).is_ok_and(|of| of == self.restore)
     }
 
-    /// Takes the file, which is on the same disk.
+    /// Moves a dump into place. It must be on the same file system.
     pub fn keep(&self, printed: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         fs::rename(printed, self.path())?;
@@ -74,13 +75,14 @@ impl Kept {
         fs::File::open(&self.dir)?.sync_all()
     }
 
-    /// Gives it to the command that takes it, as an earlier agent died while that took a backup, and no more of that comes.
+    /// Loads the safety dump back and adds the outcome to `failure`. Used when a previous agent died during a load and
+    /// the restore cannot be completed.
     pub async fn put_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: Failure) -> Failure {
         let path = self.path();
         let (at, said) = (path.display(), &failure.message);
         let message = match load(runs, argv, &path).await {
             Ok(()) => {
-                // Once: whoever asks again would take away what was written since.
+                // Roll back only once: a repeated request would discard later writes.
                 let _ = fs::remove_file(self.dir.join(OF));
                 format!("{said}; what was there before is back, and also in {at}")
             }
@@ -90,18 +92,18 @@ impl Kept {
     }
 }
 
-/// Writes what the command prints to a new file. The error is for people.
+/// Writes the command's stdout to a new file. The error is human-readable.
 pub async fn dump(runs: &[Arc<dyn Run>], argv: &[String], to: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", to.display());
     let mut file = tokio::fs::File::create_new(to).await.map_err(failed)?;
     let (there, input) = mpsc::channel(1);
-    let _ = there.try_send(Input::End); // there is room for one
+    let _ = there.try_send(Input::End); // the channel has capacity for one
     through(runs, argv, input, Some(&mut file)).await?;
     drop(there);
     file.sync_all().await.map_err(failed)
 }
 
-/// Gives a file to the command. The error is for people.
+/// Pipes a file into the command. The error is human-readable.
 pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", from.display());
     let mut file = tokio::fs::File::open(from).await.map_err(failed)?;
@@ -113,7 +115,7 @@ pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result
             piece.truncate(length);
             let input = if length == 0 { Input::End } else { Input::Bytes(piece) };
             if give.send(input).await.is_err() || length == 0 {
-                // Whether it liked what it got, its end tells. Until then somebody must be there.
+                // The command's exit status decides the result. Keep the sender alive until then.
                 return std::future::pending::<Result<(), String>>().await;
             }
         }
@@ -124,7 +126,7 @@ pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result
     }
 }
 
-/// Runs a command in one of the copies, to a good end.
+/// Runs a command in one of the replicas, and fails unless it succeeds.
 async fn through(
     runs: &[Arc<dyn Run>],
     argv: &[String],

@@ -1,9 +1,9 @@
-//! Ways to repositories that other nodes keep, and into those that this node keeps for others.
+//! Tunnels to repositories hosted on other nodes, and serves the repositories that this node hosts.
 //!
 //! ```text
-//! worker --socket--> Passage --QUIC--> server --QUIC--> Backups::keep --stdin--> worker `--keep`
+//! worker --socket--> Tunnel --QUIC--> server --QUIC--> Backups::serve_repository --stdin--> worker `--keep`
 //! ```
-//! The two workers speak with each other; whatever is between them passes on bytes.
+//! The two workers speak the storage protocol. Everything between them only relays bytes.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,30 +26,30 @@ use tokio::task::JoinSet;
 use super::Backups;
 use crate::artifacts::ServerLink;
 
-/// Longest time until a way is open. The worker tries again after it.
+/// Timeout for opening a connection. The worker retries after it.
 const OPEN_WITHIN: Duration = Duration::from_secs(15);
-/// Longest answer to the request for a way.
+/// Maximum size of the server's response to an open request.
 const ANSWER_MAX: usize = 4 << 10;
-/// Bytes passed on at once.
+/// Relay buffer size.
 const STEP: usize = 256 << 10;
-/// First byte of a connection: it has a way, or the reason follows why not yet, or why it never will.
+/// First byte sent to the worker. `CLOSED` (temporary failure) and `REFUSED` (permanent) are followed by the reason.
 const OPEN: u8 = 1;
 const CLOSED: u8 = 0;
 const REFUSED: u8 = 2;
 
-/// A socket for a worker. Each of its connections goes on to the repository.
+/// A Unix socket for a worker. Each connection is relayed to the remote repository.
 pub(super) struct Passage {
     path: PathBuf,
     listener: UnixListener,
 }
 
 impl Passage {
-    /// In `dir`, which nobody else may enter.
+    /// Binds the socket in `dir`, which only the agent's user may enter.
     pub fn new(dir: &Path, name: &str) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let path = dir.join(name);
-        let _ = fs::remove_file(&path); // an agent that died has left it
-        // Through the descriptor: the path of a socket may have 107 bytes only.
+        let _ = fs::remove_file(&path); // may be left from a previous agent
+        // Bind through the directory's descriptor, because socket paths are limited to 107 bytes.
         let at = File::open(dir)?;
         let listener = UnixListener::bind(format!("/proc/self/fd/{}/{name}", at.as_raw_fd()))?;
         Ok(Passage { path, listener })
@@ -59,7 +59,7 @@ impl Passage {
         &self.path
     }
 
-    /// Serves until it is dropped.
+    /// Accepts and relays connections until the future is dropped.
     pub async fn serve(self, link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
         let mut open = JoinSet::new();
         loop {
@@ -76,7 +76,7 @@ impl Passage {
 
 impl Drop for Passage {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path); // it does no harm
+        let _ = fs::remove_file(&self.path); // a leftover socket is harmless
     }
 }
 
@@ -93,10 +93,10 @@ async fn pass(mut worker: UnixStream, mut link: watch::Receiver<Option<ServerLin
         Ok(Err(why)) => (REFUSED, why),
         Err(why) => (CLOSED, why),
     };
-    let _ = worker.write_all(&[&[first], why.as_bytes()].concat()).await; // it has ended
+    let _ = worker.write_all(&[&[first], why.as_bytes()].concat()).await; // the worker may have exited
 }
 
-/// The inner error: this node is not let in, however often it asks.
+/// The opened streams, or the reason for a permanent refusal.
 type Way = Result<(SendStream, RecvStream), String>;
 
 async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) -> Result<Way, String> {
@@ -114,7 +114,7 @@ async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: Repositor
     }
 }
 
-/// Passes on what comes in both directions, until both have ended or one breaks.
+/// Copies bytes in both directions until both have ended or one fails.
 async fn connect(
     from_a: impl AsyncRead + Unpin,
     mut to_b: impl AsyncWrite + Unpin,
@@ -131,17 +131,17 @@ async fn connect(
         to_a.shutdown().await
     };
     if let Err(error) = tokio::try_join!(there, back) {
-        tracing::debug!(%error, "a way to a repository broke"); // the worker asks for another
+        tracing::debug!(%error, "a way to a repository broke"); // the worker reconnects
     }
 }
 
 impl Backups {
-    /// Where this node keeps a repository for others.
+    /// Returns the directory of a repository hosted for other nodes.
     pub(super) fn kept(&self, project: &str, environment: &str) -> PathBuf {
         self.kept_dir.join(project).join(environment)
     }
 
-    /// Lets somebody into a repository that this node keeps. A server has checked that he may.
+    /// Serves a hosted repository to a client that a server has already authorized.
     pub async fn keep(&self, at: RepositoryServe, reader: FrameReader, mut writer: FrameWriter) {
         let directory = self.kept(at.project.as_str(), at.environment.as_str());
         let mut command = tokio::process::Command::new("/proc/self/exe");
@@ -155,7 +155,7 @@ impl Backups {
             Ok(started) => started,
             Err(message) => {
                 let refused = Refused { code: code::INTERNAL.code.into(), message };
-                let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the asker may have left
+                let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the client may have left
                 return;
             }
         };

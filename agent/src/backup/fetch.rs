@@ -1,4 +1,4 @@
-//! Sends what is at a path of a backup to whoever asked, as an archive.
+//! Streams a path from a backup to the requester as an archive.
 
 use std::io::BufWriter;
 use std::path::Path;
@@ -13,11 +13,12 @@ use super::sites::Ways;
 use super::{Asker, Backups, failed};
 
 impl Backups {
-    /// It is restored here first, whole and checked. Nobody asks for it twice: it ends when `out` closes.
+    /// Restores and verifies the path locally, then streams it. The request is not resumable, and ends when `out`
+    /// closes.
     pub async fn fetch(&self, order: &Order, snapshot: &str, path: &str, out: mpsc::Sender<Line>) {
         tokio::select! {
             () = out.closed() => {}
-            last = self.fetched(order, snapshot, path, &out) => drop(out.send(last).await), // or they have just left
+            last = self.fetched(order, snapshot, path, &out) => drop(out.send(last).await), // the receiver may have just closed
         }
     }
 
@@ -38,7 +39,7 @@ impl Backups {
         let tell_on = async {
             while told.changed().await.is_ok() {
                 let line = told.borrow_and_update().clone();
-                let _ = out.send(line).await; // the end of it all is seen elsewhere
+                let _ = out.send(line).await; // `fetch` notices a closed channel
             }
             std::future::pending::<Line>().await
         };

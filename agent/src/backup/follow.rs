@@ -1,4 +1,5 @@
-//! Has a worker follow the databases of a workload, from the start of a copy to the end of the last one.
+//! Continuous backup: runs a worker that follows a workload's databases, from the start of its first replica to the end
+//! of its last.
 
 use std::io;
 use std::process::Stdio;
@@ -17,21 +18,21 @@ use super::Backups;
 use super::wal::inbox_of;
 use crate::alloc::worker::Context;
 
-/// Pause before a worker that broke down is replaced.
+/// Delay before a failed worker is restarted.
 pub(super) const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// Longest time a worker has to keep what is left, and others wait for that.
+/// Time that a stopping worker gets to archive the remaining changes.
 const END_WITHIN: Duration = Duration::from_secs(20);
 
-/// As long as any copy of a workload has this, its databases are followed.
+/// The workload's databases are followed while any of its replicas holds this guard.
 pub struct Followed {
     _over: DropGuard,
 }
 
-/// The databases of one workload.
+/// Follower state of one workload.
 #[derive(Default)]
 pub(super) struct Databases {
     followed: Weak<Followed>,
-    /// Whoever has it follows them, or needs them to be left alone.
+    /// Held by the task that follows the databases, or by an operation that needs them not to be followed.
     turn: Arc<tokio::sync::Mutex<()>>,
     unsaved: Arc<Mutex<Option<Unsaved>>>,
 }
@@ -41,7 +42,7 @@ pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Backups {
-    /// Follows the databases of a workload, if its policy wants that, until the last one who has asked drops the answer.
+    /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
     pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, ctx: &Context) -> Option<Arc<Followed>> {
         let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
         let mut all = lock(&self.followed);
@@ -79,7 +80,7 @@ impl Backups {
         Some(followed)
     }
 
-    /// Until it is over.
+    /// Runs one follower worker until it fails or `stop` is cancelled.
     async fn follow_once(
         &self,
         key: &WorkloadKey,
@@ -99,7 +100,7 @@ impl Backups {
         followed.map_err(|error| format!("its worker broke down: {error}"))
     }
 
-    /// Has a worker do what goes on until it is `over`. What it says could be lost is in `unsaved`.
+    /// Runs a long-lived worker until `stop` is cancelled. Its reports of changes at risk are stored in `unsaved`.
     pub(super) async fn worker_follows(
         &self,
         order: &Following,
@@ -128,19 +129,19 @@ impl Backups {
                 () = over.cancelled() => break Ok(()),
             }
         };
-        // It keeps what is left, and ends.
+        // Closing stdin makes the worker archive the remaining changes and exit.
         drop(input);
         let _ = tokio::time::timeout(END_WITHIN, worker.child.wait()).await;
         worker.end().await;
         ended
     }
 
-    /// What of the databases of a workload could be lost, as who follows them says.
+    /// Returns the follower's report of changes at risk, if any.
     pub(super) fn unfollowed(&self, key: &WorkloadKey) -> Option<Unsaved> {
         lock(&self.followed).get(key).and_then(|databases| lock(&databases.unsaved).clone())
     }
 
-    /// Waits until all is kept that the databases of a workload were left with; nobody follows them while this is held.
+    /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
     pub(super) async fn settled(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
         let turn = lock(&self.followed).get(key).map(|databases| Arc::clone(&databases.turn))?;
         tokio::time::timeout(2 * END_WITHIN, turn.lock_owned()).await.ok()

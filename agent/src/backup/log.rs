@@ -1,7 +1,8 @@
-//! Sees to the logs of databases: that they get from this node to where the backups are, and that all changes are in them.
+//! Ships WAL archives from this node to the backup destinations, and checks that they hold all changes.
 //!
-//! A server asks for it every half minute. From then on a worker for each place brings what is new as it comes, until no server has
-//! asked for a while. Nothing is kept of it: what is there and what is missing, directories say.
+//! A server requests this every 30 seconds. From then on, one worker per destination ships new files as they appear,
+//! until no server has repeated the request for a while. No state is stored: the directories show what is present and
+//! what is missing.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -24,21 +25,21 @@ use super::wal::inbox_of;
 use super::{Asker, Backups, failed};
 use crate::alloc::worker::Context;
 
-/// What has got to where the backups are stays here for so long all the same: a restore to a moment ago needs no network.
+/// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
 const STAYS: Duration = Duration::from_secs(24 * 3600);
-/// The rest is removed so often. This file says when it was.
+/// Interval at which older files are removed. The mtime of `TRIM_STAMP` records the last time.
 const CLEAR_EVERY: Duration = Duration::from_secs(3600);
 const CLEARED: &str = ".cleared";
-/// Without a word from any server the log is still brought to its places for so long.
+/// Shipping continues for this long after the last request from a server.
 const LAPSES_AFTER: Duration = Duration::from_secs(3600);
-/// A server writes a little while it hands over.
+/// Tolerance for the writes that a database makes while it archives a segment.
 const SLACK: Duration = Duration::from_secs(2);
-/// How deep in a volume a data directory may be.
+/// Maximum depth of a data directory in a volume.
 const DEPTH_MAX: usize = 4;
-/// Begins with the number of the database.
+/// This file starts with the database's system identifier.
 const CONTROL: &str = "global/pg_control";
 
-/// Who brings the log of a workload to a place.
+/// Handle of the task that ships one workload's WAL to one destination.
 pub(super) struct Shipped {
     wanted: watch::Sender<(Order, LogPlace)>,
     missing: Arc<Mutex<Option<Unsaved>>>,
@@ -49,7 +50,7 @@ fn timestamp(at: SystemTime) -> Timestamp {
 }
 
 impl Backups {
-    /// Ends when `out` closes.
+    /// Collects pending WAL files, keeps shipping running and reports the archive's status. Ends when `out` closes.
     pub async fn tend_log(
         self: &Arc<Self>,
         order: &Order,
@@ -60,7 +61,7 @@ impl Backups {
     ) {
         tokio::select! {
             () = out.closed() => {}
-            last = self.tended(order, volumes, places, ctx) => drop(out.send(last).await), // or they have just left
+            last = self.tended(order, volumes, places, ctx) => drop(out.send(last).await), // the receiver may have just closed
         }
     }
 
@@ -82,7 +83,7 @@ impl Backups {
         };
         let (at_home, begins) = match looked.await.map_err(io::Error::other).flatten() {
             Ok((Some(_), at_home, begins)) => (at_home, begins),
-            Ok((None, ..)) => return Line::Done(Answer::Logged { unsaved: None, begins: None }), // it begins with the next backup
+            Ok((None, ..)) => return Line::Done(Answer::Logged { unsaved: None, begins: None }), // archiving starts with the next backup
             Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
         };
         let behind = at_home.map(|since| Unsaved {
@@ -97,7 +98,7 @@ impl Backups {
         Line::Done(Answer::Logged { unsaved: behind.into_iter().chain(missing).min_by_key(|unsaved| unsaved.since), begins })
     }
 
-    /// Removes what came long ago and is in all places.
+    /// Removes old local files. Call it only when all destinations have them.
     async fn clear(&self, order: &Order, log: &Path) {
         let cleared = log.join(CLEARED);
         let age = fs::metadata(&cleared).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
@@ -115,7 +116,7 @@ impl Backups {
         volumes.iter().map(|name| self.volumes(key, None).join(name.as_str())).collect()
     }
 
-    /// Since when the database in these volumes has written what is in no log yet.
+    /// Returns since when the database in these volumes has had unarchived writes.
     pub(super) async fn pending(&self, order: &Order, volumes: &[Name]) -> Option<Timestamp> {
         let log = self.wal_dir(&order.workload, order.log_to.as_deref()).ok()?;
         let volumes = self.paths(&order.workload, volumes);
@@ -126,18 +127,18 @@ impl Backups {
         found.await.ok().flatten()
     }
 
-    /// Takes what the database in these volumes has written and not handed over, whether it runs or not.
+    /// Archives the WAL that the database in these volumes has not archived itself, whether or not it is running.
     pub(super) async fn take_rest(&self, order: &Order, volumes: &[Name]) -> Result<(), String> {
         let log = self.log_dir(&order.workload, order.log_to.as_deref())?;
         let volumes = self.paths(&order.workload, volumes);
         self.take_inbox(order, &log, &volumes).await?;
         if !log.join(RECIPIENT).exists() {
-            return Ok(()); // there is no backup that it continues
+            return Ok(()); // there is no backup to continue
         }
         self.have_taken(order, Taking { inbox: None, log, system: 0, volumes, clear_before: None }).await
     }
 
-    /// Takes what copies in containers have put down.
+    /// Archives the files that containerized replicas have put in the inbox.
     async fn take_inbox(&self, order: &Order, log: &Path, volumes: &[PathBuf]) -> Result<(), String> {
         let inbox = inbox_of(&self.data_dir, &order.workload);
         let is_whole = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
@@ -145,14 +146,14 @@ impl Backups {
             return Ok(());
         }
         let volumes = volumes.to_vec();
-        // The workload's file, of whatever size.
+        // Read in a blocking task: the workload controls this file and its size.
         let system = move || volumes.iter().find_map(|volume| system_in(volume));
         let system = tokio::task::spawn_blocking(system).await.ok().flatten().unwrap_or(0);
         self.have_taken(order, Taking { inbox: Some(inbox), log: log.to_owned(), system, volumes: vec![], clear_before: None }).await
     }
 
     async fn have_taken(&self, order: &Order, taking: Taking) -> Result<(), String> {
-        let repository = Repository::in_directory(&taking.log, order.password.clone()); // not opened for this
+        let repository = Repository::in_directory(&taking.log, order.password.clone()); // this task never opens it
         match self.ask(Job { repository, task: Task::Take(taking) }, &Asker::new().0).await {
             Line::Done(_) => Ok(()),
             Line::Failed(failure) => Err(failure.message),
@@ -160,7 +161,7 @@ impl Backups {
         }
     }
 
-    /// Has the log brought to a place from now on; what is not there yet.
+    /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
     fn ship(self: &Arc<Self>, order: &Order, place: &LogPlace, ctx: &Arc<Context>) -> Option<Unsaved> {
         let (key, wanted) = ((order.workload.clone(), place.to.clone()), (order.clone(), place.clone()));
         let mut all = lock(&self.shipped);
@@ -178,7 +179,7 @@ impl Backups {
         ctx.spawn("log", async move {
             tokio::select! {
                 () = this.keep_shipping(wanted, &unsaved, &*shared.env.clock) => {}
-                () = shared.detach.cancelled() => {} // the next agent goes on
+                () = shared.detach.cancelled() => {} // the next agent resumes
                 () = shared.leave.cancelled() => {}
             }
         });
@@ -234,7 +235,7 @@ impl Backups {
     }
 }
 
-/// When a database last handed something over. None: its log has not begun.
+/// Returns when a database last archived a file. `None` if archiving has not started.
 fn look(log: &Path) -> io::Result<Option<SystemTime>> {
     if !log.join(RECIPIENT).try_exists()? {
         return Ok(None);
@@ -247,7 +248,8 @@ fn look(log: &Path) -> io::Result<Option<SystemTime>> {
             let entry = entry?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            // Files that are not whole yet are hidden; old ones go while we look. Parts we have taken ourselves.
+            // Skip hidden temporary files, files removed during the listing, and parts that the follower captured
+            // itself.
             if let Ok(meta) = entry.metadata()
                 && !name.starts_with('.')
                 && part_of(&name).is_none()
@@ -259,7 +261,8 @@ fn look(log: &Path) -> io::Result<Option<SystemTime>> {
     Ok(Some(newest))
 }
 
-/// Since when the log has no gap, in no database. None: it never had one, or is of none that would tell.
+/// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be
+/// detected.
 fn begins(log: &Path, now: SystemTime) -> Option<Timestamp> {
     let stretch = |file: &fs::DirEntry| Stretch::of(file.file_name().to_str()?.strip_suffix(SEALED)?);
     let since = |system: fs::DirEntry| {
@@ -269,8 +272,8 @@ fn begins(log: &Path, now: SystemTime) -> Option<Timestamp> {
     fs::read_dir(log).ok()?.flatten().filter_map(since).max()
 }
 
-/// When a server of PostgreSQL handed over the first file after the last one that is missing. Between old ones some may have been
-/// cleared, as they are elsewhere.
+/// Returns when PostgreSQL archived the first segment after the last gap. Gaps between old segments are ignored,
+/// because shipped files are trimmed.
 fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
     let at = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok();
     let mut known: Vec<(String, &fs::DirEntry)> = files
@@ -282,31 +285,31 @@ fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
     gaps.filter_map(|pair| at(pair[1].1).map(timestamp)).max()
 }
 
-/// Whether no file of the log can be missing between two of them. Each timeline begins anew, wherever it left the one before.
+/// Whether no segment can be missing between two segment names. A new timeline may start at any position.
 fn follows(before: &str, next: &str) -> bool {
     let part = |name: &str, n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
     let [(timeline, high, low), (next_timeline, next_high, next_low)] =
         [before, next].map(|name| (part(name, 0), part(name, 1), part(name, 2)));
-    // How many low numbers there are is a matter of the size of the files.
+    // The range of the low number depends on the segment size.
     let is_next = |number: Option<u32>, next: Option<u32>| number.and_then(|number| number.checked_add(1)) == next;
     timeline != next_timeline || (high == next_high && is_next(low, next_low)) || (is_next(high, next_high) && next_low == Some(0))
 }
 
-/// Since when a database has written what it has not handed over: `handed` is when something last came from it.
+/// Returns since when a database has had unarchived writes. `archived_at` is the time it last archived a file.
 ///
-/// The file it is writing does not count: also a server that rests writes a little now and then, and hands nothing over for it.
+/// The current segment does not count: even an idle server writes a little now and then without archiving.
 fn unsaved(volumes: &[PathBuf], handed: SystemTime) -> Option<SystemTime> {
     (written_since(volumes, handed) > 1).then_some(handed)
 }
 
-/// Files of its log that a database has written to since something last came from it.
+/// Counts the WAL segments that a database has written to since it last archived one.
 fn written_since(volumes: &[PathBuf], handed: SystemTime) -> usize {
     let Some((volume, data)) = volumes.iter().find_map(|volume| database_in(volume)) else { return 0 };
     let files = volume.list(&data.join("pg_wal")).into_iter().flatten().filter(|(name, _)| name.len() == 24);
     files.filter(|(_, meta)| meta.modified().is_ok_and(|written| written > handed + SLACK)).count()
 }
 
-/// The number of the server's database in a volume.
+/// Returns the system identifier of the database in a volume.
 fn system_in(volume: &Path) -> Option<u64> {
     let (volume, data) = database_in(volume)?;
     let mut first = [0; 8];
@@ -314,8 +317,8 @@ fn system_in(volume: &Path) -> Option<u64> {
     Some(u64::from_le_bytes(first))
 }
 
-/// The data directory of a server in a volume. All in there is the workload's: it is only looked at from the volume on, where no link
-/// leads out, and nothing is opened that may never answer.
+/// Finds the data directory in a volume. The workload controls its contents, so no symlink may lead outside the volume,
+/// and nothing that could block is opened.
 fn database_in(volume: &Path) -> Option<(Root, PathBuf)> {
     let volume = Root::open(volume).ok()?;
     let data = data_dir(&volume, Path::new("."), 0)?;

@@ -1,4 +1,4 @@
-//! Where repositories are, as seen from this node.
+//! Resolves backup destinations to repository locations on this node.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -13,16 +13,16 @@ use tokio::task::JoinSet;
 use super::Backups;
 use super::elsewhere::Passage;
 
-/// What leads to repositories of other nodes. It ends with this.
+/// The tunnel tasks to repositories on other nodes. Dropping the set closes them.
 pub(super) type Ways = JoinSet<()>;
 
 impl Backups {
-    /// The repository that an order is about.
+    /// Returns the repository that a request refers to.
     pub(super) fn repository(&self, order: &Order, ways: &mut Ways) -> Result<Repository, String> {
         self.repository_at(order, order.to.as_deref(), order.way.as_ref(), order.first, ways)
     }
 
-    /// That of the same environment in some place that its policy names. `first`: there may be none yet.
+    /// Returns the environment's repository at the destination `to`. With `first`, the repository may not exist yet.
     pub(super) fn repository_at(
         &self,
         order: &Order,
@@ -44,7 +44,7 @@ impl Backups {
             (Some(Place::Directory(to)), _) => mounted(&to)?,
             (Some(Place::Node(_)), Some(Way::Here)) => return Ok(Site::Kept(self.kept(project, environment))),
             (Some(Place::Node(name)), Some(Way::Servers)) => {
-                // One order may open several, each of them by itself.
+                // One request may open several tunnels, each with its own socket.
                 static NUMBER: AtomicU64 = AtomicU64::new(0);
                 let number = NUMBER.fetch_add(1, Ordering::Relaxed);
                 let passage = Passage::new(&self.own_dir.join(".ways"), &format!("{}-{number}", order.id));
@@ -76,7 +76,8 @@ impl Backups {
     }
 }
 
-/// A directory that a policy names. We never make one: that of a disk which is not mounted would fill another.
+/// Checks that a policy's directory exists. It is never created, because the mount point of an unmounted disk would
+/// fill the wrong disk.
 pub(super) fn mounted(dir: &str) -> Result<PathBuf, String> {
     if Path::new(dir).is_dir() {
         Ok(PathBuf::from(dir))
@@ -100,7 +101,7 @@ mod tests {
             Site::Node { socket, .. } => socket,
             other => panic!("{other:?}"),
         };
-        // The log of a database goes to each place by a worker of its own.
+        // Each destination of a WAL archive has its own worker.
         let (mut first, mut second) = (Ways::new(), Ways::new());
         assert_ne!(way("node:host-a", &mut first), way("node:host-b", &mut second));
     }

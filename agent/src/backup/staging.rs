@@ -1,8 +1,9 @@
-//! Restored data on its way to its place, and what was there before on its way back.
+//! Crash-safe swapping of restored data into place, and of the previous data back.
 //!
-//! A volume and what was restored of it change places in one step, but there may be several. So before the first step their
-//! directory gets the name that it has in the end, and a note of what is to leave it. Who finds that note knows that somebody died
-//! at it, and by the inodes, which of them have changed places: he goes on, or takes it back. An agent looks for such notes when it starts.
+//! One volume is swapped atomically, but a restore may cover several. Before the first swap, the staging directory
+//! therefore gets its final name and a journal of the inodes that are to leave it. A leftover journal means that an
+//! agent died during the swap, and the inodes show which volumes have moved, so the swap can be finished or rolled
+//! back. An agent looks for such journals at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -21,17 +22,18 @@ use rustix::io::Errno;
 use super::directories;
 use crate::volumes::BEFORE;
 
-/// The inodes of what is to leave a directory, in it; or the names that it gets. No volume has such a name.
+/// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
+/// volume can have this name.
 const NOTE: &str = ".leaving";
-/// How the names of directories begin that hold what is restored until it has its place.
+/// Name prefix of staging directories.
 const UNNAMED: &str = ".restore-";
-/// Longest time in which a run that has ended lets go of its volumes, and how often that is looked at.
+/// Maximum wait for a finished run to release its volume locks. They are checked every `POLL_INTERVAL`.
 const LET_GO_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// So long somebody may ask for a restore that was done, beside what was there.
+/// How long the result of a restore alongside is kept for repeated requests.
 const ASKED_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
-/// Where restored data is until it takes its place. Names of volumes hold no dot, so it is none of them.
+/// The staging directory of one restore. Its name has a dot, so it cannot collide with a volume.
 #[derive(Clone)]
 pub(super) struct Staging {
     volumes: PathBuf,
@@ -39,24 +41,24 @@ pub(super) struct Staging {
     number: u64,
     workload: Name,
     in_place: bool,
-    /// Where directories of the host are, by their names in the backup.
+    /// Paths of host directories, by their names in the backup.
     directories: BTreeMap<String, PathBuf>,
 }
 
-/// What takes long on a large volume is blocking.
+/// Methods that take long on a large volume are blocking.
 impl Staging {
     pub fn new(volumes: PathBuf, order: &Order, in_place: bool) -> Self {
         let (id, number, workload) = (order.id, order.number, order.workload.workload.clone());
         Staging { volumes, id, number, workload, in_place, directories: BTreeMap::new() }
     }
 
-    /// Also for directories of the host.
+    /// Adds host directories to the restore.
     pub fn with(mut self, directories: BTreeMap<String, PathBuf>) -> Self {
         self.directories = directories;
         self
     }
 
-    /// That of an earlier restore.
+    /// Refers to an earlier restore instead.
     pub fn of(mut self, restore: RunId) -> Self {
         self.id = restore;
         self
@@ -66,17 +68,17 @@ impl Staging {
         self.volumes.join(format!("{UNNAMED}{}", self.id))
     }
 
-    /// What was there before, of this workload. One is kept.
+    /// Directory for the workload's data from before the restore. Only the latest one is kept.
     fn before(&self) -> PathBuf {
         self.volumes.join(format!("{BEFORE}{}.{}", self.workload, self.id))
     }
 
-    /// What was restored, if it did not stay.
+    /// Directory for the restored data after an undo.
     fn undone(&self) -> PathBuf {
         self.volumes.join(format!("{BEFORE}{}.{}.undone", self.workload, self.id))
     }
 
-    /// Where a part of the backup belongs: the directory it is in, and its name there.
+    /// Returns the parent directory and name where an entry of the backup belongs.
     fn home(&self, name: &OsStr) -> io::Result<(fs::File, OsString)> {
         let Some(at) = name.to_str().and_then(|name| self.directories.get(name)) else {
             return Ok((fs::File::open(&self.volumes)?, name.to_owned()));
@@ -85,13 +87,14 @@ impl Staging {
         Ok((directories::open(above)?, name.to_owned()))
     }
 
-    /// Makes room for what is restored, and removes what is left of it. Not to be called once it is in its place.
+    /// Prepares for a restore and removes the leftovers of an earlier attempt. Must not be called after the restore is
+    /// committed.
     pub fn clear(&self) -> io::Result<()> {
-        // As for any volume: users pass through to what is theirs.
+        // Same mode as for any volume directory: users traverse it to reach their own.
         fs::DirBuilder::new().recursive(true).mode(0o711).create(&self.volumes)?;
         if self.before().is_dir() {
             let _alone = self.alone(&self.before())?;
-            self.take_back(&self.dir(), &self.before())?; // an earlier agent died at it
+            self.take_back(&self.dir(), &self.before())?; // a previous agent died during the swap
         }
         match fs::remove_dir_all(self.dir()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -99,7 +102,8 @@ impl Staging {
         }
     }
 
-    /// An earlier agent has done it and could not tell. What it restored beside is given the rest of its names.
+    /// Returns the result if a previous agent completed the restore without reporting it. Finishes the renames of a
+    /// restore alongside.
     pub fn done(&self) -> Option<String> {
         if !self.in_place {
             return self.dir().join(NOTE).exists().then(|| self.name_all().ok()).flatten();
@@ -112,7 +116,7 @@ impl Staging {
         format!("in place; what was there before is in {} until the next restore", self.before().display())
     }
 
-    /// Puts each volume where it belongs. On an error everything is as it was.
+    /// Moves each restored volume into place. On an error, everything is rolled back.
     pub fn put(&self) -> io::Result<String> {
         if !self.in_place {
             self.forget_named();
@@ -125,9 +129,9 @@ impl Staging {
         let _alone = self.alone(&self.dir())?;
         self.change_places(&self.dir(), &self.before())?;
         let ours = format!("{BEFORE}{}.", self.workload);
-        // It is done, whatever becomes of this.
+        // The restore has succeeded, whether or not this cleanup does.
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
-            // Of a restore that was broken off and never asked for again, this may be the only place.
+            // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
             let is_over = entry.path() != self.before() && !entry.path().join(NOTE).exists();
             if is_over && entry.file_name().to_string_lossy().starts_with(&ours) {
                 let removed = fs::remove_dir_all(entry.path());
@@ -139,14 +143,14 @@ impl Staging {
         Ok(self.kept())
     }
 
-    /// What a part of the backup is called beside what is there.
+    /// Returns the volume name for an entry that is restored alongside the existing data.
     fn beside(&self, name: &OsStr) -> String {
         let shown = name.to_string_lossy();
         let volume = directory::path_of(&shown).map_or_else(|| shown.to_string(), |path| directory::volume_of(&path).to_string());
         format!("{volume}-restored-{}", self.number)
     }
 
-    /// Gives what was restored beside its names. Only the note is left, for whoever asks again.
+    /// Moves the entries of a restore alongside to their final names. The journal stays, for repeated requests.
     fn name_all(&self) -> io::Result<String> {
         for name in names(&self.dir())? {
             renameat_with(CWD, self.dir().join(&name), CWD, self.volumes.join(self.beside(&name)), RenameFlags::NOREPLACE)?;
@@ -154,17 +158,17 @@ impl Staging {
         Ok(format!("as {} in {}", fs::read_to_string(self.dir().join(NOTE))?, self.volumes.display()))
     }
 
-    /// Removes such notes that nobody asks for any more.
+    /// Removes the expired journals of restores alongside.
     fn forget_named(&self) {
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
             let noted = fs::metadata(entry.path().join(NOTE)).and_then(|note| note.modified()).ok().and_then(|at| at.elapsed().ok());
             if entry.file_name().to_string_lossy().starts_with(UNNAMED) && noted.is_some_and(|age| age > ASKED_WITHIN) {
-                let _ = fs::remove_dir_all(entry.path()); // it is tried again
+                let _ = fs::remove_dir_all(entry.path()); // retried next time
             }
         }
     }
 
-    /// Puts back what was there before. Wherever it was broken off, it goes on from there.
+    /// Swaps the previous data back. Resumes an interrupted undo.
     pub fn undo(&self) -> io::Result<String> {
         let (before, undone) = (self.before(), self.undone());
         if before.is_dir() {
@@ -179,7 +183,7 @@ impl Staging {
         Ok(format!("what was there before is back, and what was restored is in {} until the next restore", undone.display()))
     }
 
-    /// Ends what an earlier agent died at: a restore is taken back, and the undoing of one is finished.
+    /// Recovers after a crash: rolls back an interrupted restore, or finishes an interrupted undo.
     fn end(&self) -> io::Result<()> {
         let (before, undone) = (self.before(), self.undone());
         if undone.join(NOTE).exists() {
@@ -189,14 +193,14 @@ impl Staging {
         let noted = noted(&before)?;
         let is_here = |name: &OsString| fs::symlink_metadata(before.join(name)).is_ok_and(|found| noted.contains(&found.ino()));
         if names(&before)?.iter().all(is_here) {
-            return Ok(()); // nothing has moved yet, and only who asks again knows which of the two it was to be
+            return Ok(()); // nothing has moved; only a repeated request knows if this was a restore or an undo
         }
         let _alone = self.alone(&before)?;
         self.take_back(&self.dir(), &before)
     }
 
-    /// While this is held no copy runs on the volumes that what is in `dir` belongs to. They were stopped, but a deployment may have
-    /// started others since.
+    /// Locks the volumes named in `dir`, so that no replica can run on them. The replicas were stopped, but a
+    /// deployment may have started new ones.
     fn alone(&self, dir: &Path) -> io::Result<Vec<fs::File>> {
         let is_volume = |name: &&OsString| name.to_str().is_none_or(|name| !self.directories.contains_key(name));
         let lock = |name: &OsString| self.volumes.join(name).with_extension("lock");
@@ -210,8 +214,8 @@ impl Staging {
         }
     }
 
-    /// What is in `from` goes where it belongs, and what was there comes in its stead. From the first step on the directory is
-    /// called `to`. On an error everything is as it was.
+    /// Swaps each entry of `from` with its target. The directory is renamed to `to` before the first swap. On an error,
+    /// everything is rolled back.
     fn change_places(&self, from: &Path, to: &Path) -> io::Result<()> {
         let inode = |name: OsString| Ok::<_, io::Error>(format!("{}\n", fs::symlink_metadata(from.join(name))?.ino()));
         let inodes = names(from)?.into_iter().map(inode).collect::<io::Result<String>>()?;
@@ -224,7 +228,7 @@ impl Staging {
         self.finish(from, to)
     }
 
-    /// Does what is left of that.
+    /// Completes a swap that has started.
     fn finish(&self, from: &Path, to: &Path) -> io::Result<()> {
         let done = self.settle(to, true).and_then(|()| fs::remove_file(to.join(NOTE)));
         if done.is_err() {
@@ -233,18 +237,18 @@ impl Staging {
         done
     }
 
-    /// Undoes what was done of it.
+    /// Rolls back a swap that has started.
     fn take_back(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.settle(to, false)?;
         fs::rename(to, from)?;
         fs::remove_file(from.join(NOTE))
     }
 
-    /// Sees to it that all that the note in `dir` names has left it for its place, or that nothing has.
+    /// Swaps entries until all inodes in the journal of `dir` are at their targets (`has_left`), or none are.
     fn settle(&self, dir: &Path, has_left: bool) -> io::Result<()> {
-        // All of the directories are on this disk.
+        // All of the directories are on this file system.
         let disk = fs::File::open(&self.volumes)?;
-        syncfs(&disk)?; // nothing moves that a power cut could separate from its note
+        syncfs(&disk)?; // the journal must be durable before anything moves
         let noted = noted(dir)?;
         for name in names(dir)? {
             let here = dir.join(&name);
@@ -255,7 +259,7 @@ impl Staging {
             let (above, there) = self.home(&name)?;
             let is_there = statat(&above, &there, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|found| noted.contains(&found.st_ino));
             if is_here == is_there {
-                // A few file systems give out other inodes after a restart.
+                // Some file systems assign different inodes after a restart.
                 return Err(io::Error::other(format!("{} and what is in its place cannot be told apart any more", here.display())));
             }
             if is_there && has_left {
@@ -264,7 +268,7 @@ impl Staging {
             failpoint::hit(RESTORE_STEP);
             match mkdirat(&above, &there, Mode::RWXU) {
                 Err(Errno::EXIST) => {}
-                made => made?, // there was none: an empty one stands for it
+                made => made?, // a missing target is replaced by an empty directory
             }
             failpoint::hit(RESTORE_STEP);
             renameat_with(CWD, here, above, there, RenameFlags::EXCHANGE)?;
@@ -274,11 +278,11 @@ impl Staging {
     }
 }
 
-/// Tells where a directory of the host is that a backup of a workload holds. The error is for people.
+/// Resolves the path of a host directory in a workload's backup. The error is human-readable.
 type Find<'a> = &'a dyn Fn(&WorkloadKey, &str) -> Result<PathBuf, String>;
 
-/// Ends what an earlier agent died at while volumes changed places. Before any copy starts: it would run on data of two moments, as whoever
-/// wanted the restore may have given it up by now.
+/// Recovers from swaps that a previous agent left unfinished. Must run before any replica starts: the requester may
+/// have abandoned the restore, and the replica would run on a mix of old and restored data.
 pub(super) fn mend(volumes_dir: &Path, find: Find<'_>) {
     let inner = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_left = |dir: &PathBuf| {
@@ -294,7 +298,7 @@ pub(super) fn mend(volumes_dir: &Path, find: Find<'_>) {
     }
 }
 
-/// The restore that has left this directory. The error is for people.
+/// Reconstructs the restore that left `dir` behind. The error is human-readable.
 fn left_by(dir: &Path, find: Find<'_>) -> Result<Staging, String> {
     let read = || {
         let (workload, id) = dir.file_name()?.to_str()?.strip_prefix(BEFORE)?.split_once('.')?;
@@ -313,7 +317,7 @@ fn left_by(dir: &Path, find: Find<'_>) -> Result<Staging, String> {
     Ok(Staging { volumes, id, number: 0, workload: key.workload, in_place: true, directories: places })
 }
 
-/// The inodes that a note names.
+/// Reads the inodes from the journal in `dir`.
 fn noted(dir: &Path) -> io::Result<BTreeSet<u64>> {
     let note = fs::read_to_string(dir.join(NOTE))?;
     Ok(note.lines().filter_map(|inode| inode.parse().ok()).collect())
@@ -408,7 +412,7 @@ pub(super) mod tests {
         assert_eq!(place.done(), None);
         let said = place.put().unwrap();
         assert_eq!(place.done(), Some(said));
-        // An agent that died when the first of two had its name.
+        // An agent died after renaming the first of two volumes.
         let place = Staging::new(volumes.clone(), &order(2), false);
         fs::create_dir_all(place.dir().join("more")).unwrap();
         fs::create_dir(volumes.join("other-restored-7")).unwrap();
@@ -417,9 +421,9 @@ pub(super) mod tests {
         assert!(volumes.join("more-restored-7").is_dir());
     }
 
-    /// A volume, one that is not there yet, and a directory of the host.
+    /// An existing volume, a new volume and a host directory.
     const NAMES: [&str; 3] = ["data", "more", "@srv@site"];
-    /// Tells [`agent_that_dies`] where to work.
+    /// Environment variable with the root directory for [`agent_that_dies`].
     const ROOT: &str = "OPTIMUS_TEST_RESTORE";
 
     fn place_in(root: &Path) -> Staging {
@@ -437,12 +441,12 @@ pub(super) mod tests {
         NAMES.iter().for_each(|name| write(&place.dir().join(name), "new"));
     }
 
-    /// What is in each place. An empty one is as good as none.
+    /// Reads the content of each target. An empty directory counts as missing.
     fn read(root: &Path) -> [String; 3] {
         ["volumes/data", "volumes/more", "srv/site"].map(|at| fs::read_to_string(root.join(at).join("file")).unwrap_or_default())
     }
 
-    /// Not a test but an agent, which puts in its place what was restored, or undoes that.
+    /// Not a test: the child process that commits or undoes a restore.
     #[test]
     fn agent_that_dies() {
         let Ok(root) = env::var(ROOT) else { return };
@@ -450,7 +454,7 @@ pub(super) mod tests {
         if place.dir().exists() { place.put() } else { place.undo() }.unwrap();
     }
 
-    /// What the next agent does first.
+    /// Runs the recovery that the next agent does at startup.
     fn start(root: &Path) {
         let volumes = root.join("agent/volumes");
         fs::create_dir_all(volumes.join("shop")).unwrap();
@@ -471,7 +475,7 @@ pub(super) mod tests {
         let (old, new) = (["old", "", "old"], ["new"; 3]);
         for (is_undone, is_given_up) in [(false, false), (true, false), (false, true), (true, true)] {
             for step in 1.. {
-                let dir = tempfile::tempdir_in("/dev/shm").unwrap(); // there is much to flush, which costs nothing here
+                let dir = tempfile::tempdir_in("/dev/shm").unwrap(); // the many syncs are free on tmpfs
                 let root = fs::canonicalize(dir.path()).unwrap();
                 let place = place_in(&root);
                 write(&root.join("volumes/data"), "old");

@@ -1,7 +1,9 @@
-//! Who stands still for a backup: the copies that run when the worker has read all, which may be others than hours before.
+//! Selects the allocations to freeze for a backup's final pass: those running at that moment, which may differ from
+//! those hours earlier.
 //!
-//! The worker asks right before it stops them. One that starts in that very moment is noticed afterwards. And once the worker has ended,
-//! whichever way, all of them go on: what was to see to that may have been killed with it.
+//! The worker queries the set just before it freezes them. A replica that starts at that very moment is detected
+//! afterwards. Once the worker has exited, for whatever reason, all replicas are thawed, because its thaw helper may
+//! have been killed with it.
 
 use std::fs;
 use std::io;
@@ -20,17 +22,18 @@ use crate::driver::Run;
 use crate::files::disk::Place;
 use crate::isolation::group_of;
 
-/// How often it is looked whether the worker asks.
+/// Interval between checks for the worker's query.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// What it asks with, in a directory of its own.
+/// Name of the query file, which has a directory of its own.
 const QUESTION: &str = "who";
 
-/// Those that were to stand still.
+/// The runs that the worker was last told to freeze.
 struct Told {
     pids: Vec<u32>,
     switches: Vec<FreezeSwitch>,
 }
 
+/// Answers the worker's query for the cgroups to freeze, and thaws them on drop.
 pub(super) struct Standstill<'a> {
     key: &'a WorkloadKey,
     live: &'a Live,
@@ -39,7 +42,8 @@ pub(super) struct Standstill<'a> {
     told: Mutex<Told>,
 }
 
-/// Where the worker of a run asks: in memory, if there is a place. Backups that go elsewhere are needed most when the disk is full.
+/// Creates the directory for the query file, in memory if possible. Remote backups are needed most when the disk is
+/// full.
 pub(super) fn room(place: &Place, own_dir: &Path, run: RunId) -> io::Result<Spool> {
     let name = format!("stop-{run}");
     place.room(&name).map(Spool).or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
@@ -49,7 +53,7 @@ fn pids(runs: &[Arc<dyn Run>]) -> Vec<u32> {
     runs.iter().map(|run| run.pid()).collect()
 }
 
-/// How to stop the groups of these processes. The error is for people.
+/// Returns the freeze switches of these processes' cgroups. The error is human-readable.
 fn switches_of(pids: &[u32]) -> Result<Vec<FreezeSwitch>, String> {
     let mut switches = Vec::new();
     for &pid in pids {
@@ -64,7 +68,7 @@ fn switches_of(pids: &[u32]) -> Result<Vec<FreezeSwitch>, String> {
     Ok(switches)
 }
 
-/// In one step: the worker sees the question or all of the answer.
+/// Writes the reply atomically, so that the worker sees either its empty query or the whole reply.
 fn tell(question: &Path, switches: &Result<Vec<FreezeSwitch>, String>) -> io::Result<()> {
     let new = question.with_extension("new");
     fs::write(&new, serde_json::to_vec(switches)?)?;
@@ -72,7 +76,7 @@ fn tell(question: &Path, switches: &Result<Vec<FreezeSwitch>, String>) -> io::Re
 }
 
 impl<'a> Standstill<'a> {
-    /// The error is for people.
+    /// Collects the workload's current runs. The error is human-readable.
     pub fn new(spool: Spool, key: &'a WorkloadKey, live: &'a Live, at_most: Span) -> Result<Self, String> {
         let pids = pids(&live.of(key));
         let told = Told { switches: switches_of(&pids)?, pids };
@@ -83,12 +87,12 @@ impl<'a> Standstill<'a> {
         self.spool.0.join(QUESTION)
     }
 
-    /// What the worker is told at first.
+    /// Returns the initial freeze settings for the worker.
     pub fn order(&self) -> Freeze {
         Freeze { switches: lock(&self.told).switches.clone(), at_most: self.at_most, now: Some(self.question()) }
     }
 
-    /// Answers the worker. This never ends.
+    /// Answers the worker's queries. Never returns.
     pub async fn answer(&self, clock: &dyn Clock) -> Line {
         let question = self.question();
         loop {
@@ -98,7 +102,7 @@ impl<'a> Standstill<'a> {
             }
             let pids = pids(&self.live.of(self.key));
             if pids.iter().any(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
-                continue; // it has just ended, and what is left of it may still write
+                continue; // it has just exited, and its other processes may still write
             }
             let switches = switches_of(&pids);
             *lock(&self.told) = Told { pids, switches: switches.clone().unwrap_or_default() };
@@ -108,7 +112,7 @@ impl<'a> Standstill<'a> {
         }
     }
 
-    /// Whether a copy ran while this was read, and was not told to stand still.
+    /// Whether a replica ran during the final pass without being frozen.
     pub fn has_missed_one(&self, made: &Made) -> bool {
         let (told, until) = (lock(&self.told), made.at + made.frozen.unwrap_or(made.took));
         self.live.of(self.key).iter().any(|run| run.started_at() <= until && !told.pids.contains(&run.pid()))
@@ -118,7 +122,7 @@ impl<'a> Standstill<'a> {
 impl Drop for Standstill<'_> {
     fn drop(&mut self) {
         for switch in &lock(&self.told).switches {
-            let _ = fs::write(&switch.file, &switch.thawed); // its group may have ended
+            let _ = fs::write(&switch.file, &switch.thawed); // the cgroup may be gone
         }
     }
 }
@@ -137,7 +141,7 @@ mod tests {
     fn who_stands_still_can_be_asked_and_told_when_the_disk_is_full() {
         let (dir, place) = (tempfile::tempdir().unwrap(), Place::find("optimus-test-standstill"));
         let full = dir.path().join("full");
-        fs::write(&full, "").unwrap(); // in which nothing can be made either
+        fs::write(&full, "").unwrap(); // a file, so nothing can be created in it
         let spool = room(&place, &full, RunId(uuid::Uuid::from_u128(1))).unwrap();
         let question = spool.0.join(QUESTION);
         fs::write(&question, "").unwrap();

@@ -1,7 +1,7 @@
-//! Takes the log of changes that databases hand over (`optimus wal push`), file by file, and keeps it beside their backups.
+//! Receives the WAL files that databases push (`optimus wal push`) and stores them beside their backups.
 //!
-//! Whose file it is, the kernel says: the process at the other end belongs to a copy. What comes is sealed already. A file
-//! that is kept is never changed: one that comes again must be the same.
+//! The peer's credentials identify the replica that a file belongs to. Files arrive already encrypted. A stored file
+//! never changes, and pushing it again requires identical content.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,27 +24,28 @@ use super::Backups;
 use super::sites::mounted;
 use crate::alloc::worker::Context;
 
-/// The socket, in the agent's directory.
+/// Name of the socket in the agent's data directory.
 pub const SOCKET: &str = "agent.sock";
-/// Who hands something over at the same time; others wait.
+/// Maximum number of concurrent pushes. Others wait.
 const AT_ONCE: usize = 16;
-/// Longest silence of one who hands over. A copy may stand still for a backup meanwhile.
+/// Read and write timeout. A replica may be frozen for a backup in the middle of a push.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A sealed file is larger than what it holds by no more than this.
+/// Maximum overhead of compression and encryption.
 const SEAL_MAX: u64 = 1 << 20;
 
-/// Holds a note for each workload whose log has begun in a directory of its policy: which one that is. In the agent's own directory.
+/// Directory in the agent's backup directory. For each workload whose archive has started in a policy's directory, it
+/// has a file with that path.
 const BEGUN: &str = ".logs";
 
-/// Tells the copy that a process is of.
+/// Finds the allocation that a process belongs to.
 pub type OwnerOf = Arc<dyn Fn(u32) -> Option<Arc<DesiredAlloc>> + Send + Sync>;
 
-/// Listens until the agent ends.
+/// Accepts pushes until the agent stops.
 pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &Arc<Context>) {
     let path = data_dir.join(SOCKET);
     let bound = match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        // Every user may knock: who it is, the kernel says.
+        // Any user may connect. The peer's credentials identify the caller.
         _ => UnixListener::bind(&path).and_then(|socket| fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).map(|()| socket)),
     };
     let socket = match bound {
@@ -63,7 +64,7 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
                     accepted = async { (Arc::clone(&places).acquire_owned().await, socket.accept().await) } => accepted,
                 };
                 let (Ok(place), Ok((stream, _))) = accepted else {
-                    for_each.env.clock.sleep(Duration::from_millis(100)).await; // out of files, say
+                    for_each.env.clock.sleep(Duration::from_millis(100)).await; // for example, out of file descriptors
                     continue;
                 };
                 let (backups, owner_of, end) = (Arc::clone(&backups), Arc::clone(&owner_of), end.clone());
@@ -83,7 +84,8 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
     });
 }
 
-/// Where copies of a workload in containers put files down. Only they and this agent get there; who they are inside, the image says.
+/// Creates the inbox where a workload's containers put WAL files. Only they and the agent can reach it. It is
+/// world-writable, because the image decides their user.
 pub fn inbox(data_dir: &Path, key: &WorkloadKey) -> io::Result<PathBuf> {
     let dir = inbox_of(data_dir, key);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -95,21 +97,22 @@ pub(super) fn inbox_of(data_dir: &Path, key: &WorkloadKey) -> PathBuf {
     data_dir.join("handed-over").join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
 }
 
-/// Where a file goes.
+/// Where a pushed file is stored, and the key to encrypt it for.
 struct Place {
     dir: PathBuf,
     recipient: String,
 }
 
 impl Backups {
-    /// Where the log of a workload is kept: with its backups if they are in a directory of this node, else with ours.
+    /// Returns a workload's WAL archive directory: beside its backups if they are in a local directory, otherwise in
+    /// the agent's own.
     pub(super) fn wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
         let above = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.own_dir.clone()), mounted)?;
         Ok(above.join(key.project.as_str()).join(key.environment.as_str()).join("wal").join(key.workload.as_str()))
     }
 
-    /// The same for whoever keeps something there. Where a log that has begun is gone, a disk is not mounted: that must not be taken for a
-    /// workload without backups, of which nothing is needed.
+    /// Like `wal_dir`, for writers. Fails if an archive that had started is gone, which means that a disk is not
+    /// mounted. That must not be mistaken for a workload without backups, whose WAL is discarded.
     pub(super) fn log_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
         let log = self.wal_dir(key, to)?;
         let has_begun = to.is_some_and(|to| fs::read_to_string(self.begun(key)).is_ok_and(|noted| noted == to));
@@ -123,7 +126,7 @@ impl Backups {
         self.own_dir.join(BEGUN).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
     }
 
-    /// Notes that a log has begun, if it is in a directory of its policy.
+    /// Records that an archive has started, if it is in a policy's directory.
     pub(super) fn note_log(&self, key: &WorkloadKey, to: Option<&str>) -> io::Result<()> {
         let Some(to) = to.filter(|to| to.starts_with('/')) else { return Ok(()) };
         let note = self.begun(key);
@@ -166,7 +169,7 @@ impl Backups {
         if !is_name(&offer.name) || offer.bytes > FILE_MAX {
             return Err(refused(format!("{:?} of {} bytes is no file of a log", offer.name, offer.bytes)));
         }
-        // What a server leaves of a history that it does not go on with. Nothing ever reads it.
+        // A `.partial` segment belongs to an abandoned timeline and is never read.
         if offer.name.ends_with(".partial") {
             return Err(Answer::Unneeded);
         }
@@ -183,7 +186,7 @@ impl Backups {
     }
 }
 
-/// What is to be said of a file that is there already.
+/// Returns the reply for a file that is already stored, or `None` if it is new.
 fn known(dir: &Path, offer: &Offer) -> Option<Answer> {
     if !dir.join(format!("{}{SEALED}", offer.name)).exists() {
         return None;
@@ -206,9 +209,9 @@ async fn say(write: &mut tokio::net::unix::OwnedWriteHalf, answer: &Answer) -> i
     within(write.write_all(&line)).await
 }
 
-/// Writes what comes; it has its name once it is whole and on the disk.
+/// Receives a file. It gets its final name once it is complete and synced.
 async fn keep(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path, offer: &Offer) -> io::Result<Answer> {
-    // Tells those apart that are written at the same time; what an earlier agent left is written over.
+    // Gives concurrent writes distinct temporary names. A previous agent's leftovers are overwritten.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let unfinished = Unfinished(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
@@ -236,15 +239,15 @@ async fn keep(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path, offer:
 fn place(unfinished: &Path, dir: &Path, offer: &Offer) -> io::Result<Answer> {
     let Offer { system: _, name, sha256, bytes: _ } = offer;
     if let Some(answer) = known(dir, offer) {
-        return Ok(answer); // somebody was quicker
+        return Ok(answer); // another push was quicker
     }
-    // Before the file: one that is there can be compared.
+    // Write the checksum first, so that every stored file can be compared.
     let (sum, new) = (dir.join(format!("{name}.sha256")), dir.join(format!(".{name}.sha256")));
     fs::write(&new, format!("{sha256}  {name}\n"))?;
     File::open(&new)?.sync_all()?;
     fs::rename(&new, sum)?;
     let sealed = dir.join(format!("{name}{SEALED}"));
-    // A link, not a rename: it never takes the place of another. Some file systems have none.
+    // Use a hard link, which never replaces an existing file. Fall back to a rename where links are unsupported.
     match fs::hard_link(unfinished, &sealed) {
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
             fs::rename(unfinished, sealed)?
@@ -255,29 +258,29 @@ fn place(unfinished: &Path, dir: &Path, offer: &Offer) -> io::Result<Answer> {
     Ok(Answer::Kept)
 }
 
-/// Removed unless it got its name.
+/// A temporary file, removed on drop.
 struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0); // mostly it has another name by now
+        let _ = fs::remove_file(&self.0); // the final name, if any, is a separate link
     }
 }
 
-/// Notes that the data goes on from an earlier moment: what its database writes from now on is of a new history.
+/// Marks a restore to an earlier time: the database's later writes belong to a new timeline.
 pub(super) fn note_restore(dir: &Path, number: u64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let _ = fs::remove_file(dir.join(FOLLOWED)); // of what was there before; mostly there is none
+    let _ = fs::remove_file(dir.join(FOLLOWED)); // progress in the replaced data; usually absent
     File::create(dir.join(format!("{RESTORED}{number}")))?;
     File::open(dir)?.sync_all()
 }
 
-/// Notes that such a restore did not last: nothing goes on from what its database wrote.
+/// Marks such a restore as undone: nothing continues from the writes made after it.
 pub(super) fn note_undone(dir: &Path, number: u64) -> io::Result<()> {
     if !dir.join(format!("{RESTORED}{number}")).exists() {
-        return Ok(()); // it was of no database with a log
+        return Ok(()); // the restore had no WAL archive
     }
-    let _ = fs::remove_file(dir.join(FOLLOWED)); // of what was restored; mostly there is none
+    let _ = fs::remove_file(dir.join(FOLLOWED)); // progress in the restored data; usually absent
     File::create(dir.join(format!("{UNDONE}{number}")))?;
     File::open(dir)?.sync_all()
 }

@@ -1,4 +1,4 @@
-//! The process that works on repositories: started, told what to do, listened to, and never outlived by its children.
+//! Starts and supervises backup worker processes. A worker's children never outlive it.
 
 use std::fs;
 use std::io;
@@ -12,22 +12,22 @@ use super::{Asker, Backups, cancelled, failed};
 use crate::isolation::{Disk, Group, Limits};
 use crate::ledger::chain;
 
-/// What a worker may use. Its memory grows with the number of files in a repository, not with their size.
+/// A worker's memory limit. Its usage grows with the number of files in a repository, not with their size.
 const WORKER_MEMORY: u64 = 1 << 30;
 const WORKER_PIDS: u32 = 256;
-/// A worker that is told to end writes out what it has begun to write, and gives its lock back. Then it is killed.
+/// Time that a cancelled worker gets to finish its writes and release its lock before it is killed.
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// Longest line of a worker: the entries of a directory.
+/// Maximum length of a worker's output line. Directory listings are the longest.
 const LINE_MAX: usize = 4 << 20;
 
-/// A process that works on repositories, in a control group of its own.
+/// A backup worker process in its own cgroup.
 pub(super) struct Worker {
     pub child: tokio::process::Child,
     group: Option<Group>,
 }
 
 impl Backups {
-    /// Has a worker do a job, and passes on what it says.
+    /// Runs a job in a worker, forwards its progress and returns its final event.
     pub(super) async fn ask(&self, job: Job, asker: &Asker) -> Line {
         match self.worker(job, asker).await {
             Ok(last) => last,
@@ -36,13 +36,13 @@ impl Backups {
     }
 
     async fn worker(&self, mut job: Job, asker: &Asker) -> io::Result<Line> {
-        // This very program, also after another one has taken its path.
+        // Run this same binary, even if its path has since been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let share = if matches!(job.task, Task::Restore(_)) { Share::default() } else { job.repository.share };
         let mut worker = self.start(&mut command, share)?;
         if let (Task::Backup(Backup { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
-            // Nothing holds it back while others stand still for it.
+            // Lift the worker's limits while the workload is frozen for it.
             freeze.switches.splice(0..0, group.lifts(Disk::of(&self.volumes_dir).ok().as_ref()));
         }
         let (mut input, output) =
@@ -66,7 +66,7 @@ impl Backups {
         };
         let calling_off = async move {
             asker.called_off.cancelled().await;
-            drop(input); // it ends with its standard input
+            drop(input); // the worker exits when its stdin closes
             tokio::time::sleep(END_WITHIN).await;
         };
         let last = tokio::select! {
@@ -91,7 +91,7 @@ impl Backups {
         Ok(Worker { child, group })
     }
 
-    /// A control group with only this process. Without one it runs unlimited, as everything does here.
+    /// Moves the process into a new cgroup. Without cgroups it runs unlimited, like everything else on such a host.
     fn group(&self, pid: u32, share: Share) -> Option<Group> {
         let cpu_millicores = share.cpu.map(|cpu| cpu.0);
         let limits = Limits { cpu_millicores, memory_limit: Some(WORKER_MEMORY), pids: Some(WORKER_PIDS), ..Limits::default() };
@@ -113,9 +113,9 @@ impl Backups {
 }
 
 impl Worker {
-    /// Kills what is left of it.
+    /// Kills the worker and all its children, and removes its cgroup.
     pub(super) async fn end(mut self) {
-        let _ = self.child.start_kill(); // it has ended
+        let _ = self.child.start_kill(); // it may have exited already
         let _ = self.child.wait().await;
         let Some(group) = self.group else { return };
         let removed = tokio::task::spawn_blocking(move || {

@@ -1,7 +1,7 @@
-//! Directories that outlive a build, so that the next one need not fetch and compile everything again.
+//! Build caches: directories that outlive a build, so that the next one need not download and compile everything again.
 //!
-//! A build gets a copy and may do with it what it likes; what it leaves takes the place of the cache in one step. So a build
-//! that fails, or is killed, changes none. Losing one costs time, nothing else.
+//! A build works on a private copy, which replaces the cache atomically afterwards. A build that fails or is killed
+//! therefore changes no cache. Losing a cache costs only time.
 
 use std::fs::{self, File, FileTimes};
 use std::io;
@@ -18,18 +18,19 @@ use tokio::sync::OwnedMutexGuard;
 use crate::artifacts::Owner;
 use crate::manager::make_dir;
 
-/// What all caches may take together.
+/// Size limit of all caches together.
 const BYTES_MAX: u64 = 20 << 30;
-/// One that no build used for so long goes.
+/// A cache that is unused for this long is evicted.
 const KEPT: Duration = Duration::from_secs(14 * 24 * 3600);
-/// What the engine that builds images keeps: the steps of Dockerfiles, and what they begin with.
+/// Directory of the image engine's data: Dockerfile layers and base images.
 const IMAGES: &str = "images";
 
 pub struct Caches {
     dir: PathBuf,
-    /// Builds of one workload may meet, also one that was called off and still copies: each copy is of one of them, whole.
+    /// Serializes copying, so that each cache comes entirely from one build. Builds of one workload may overlap,
+    /// including a cancelled one that is still copying.
     copying: Mutex<()>,
-    /// Held by the one engine that uses [`IMAGES`].
+    /// Held by the one engine that is using [`IMAGES`].
     images: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -43,14 +44,15 @@ impl Caches {
         self.copying.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a cache of this workload is kept. `source` is where its steps run; `tools` are the versions of what made it.
+    /// Returns the storage path of a workload's cache. `source` is the directory where the steps run, and `tools` lists
+    /// the toolchain versions.
     pub fn place(&self, of: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
         let mut says = format!("{of}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
         if !cache.key.is_empty() {
             says.extend_from_slice(tools.as_bytes());
         }
         for file in &cache.key {
-            // A link may lead out of the source, where it says nothing to its builder.
+            // Ignore symlinks, which could point outside the source.
             let is_file = fs::symlink_metadata(source.join(file)).is_ok_and(|meta| meta.is_file());
             let content = if is_file { digest_of(File::open(source.join(file))?)?.0.to_string() } else { "none".into() };
             says.extend_from_slice(format!("{file}\0{content}\0").as_bytes());
@@ -58,13 +60,13 @@ impl Caches {
         Ok(self.dir.join(digest_of(&says[..])?.0.to_string()))
     }
 
-    /// Lays a copy of a cache where the steps find it. False: there is none.
+    /// Copies a cache to where the steps expect it. Returns false if the cache does not exist.
     pub fn lay_out(&self, place: &Path, at: &Path, owner: Owner) -> io::Result<bool> {
         let _alone = self.alone();
         if !place.is_dir() {
             return Ok(false);
         }
-        File::open(place)?.set_modified(SystemTime::now())?; // used
+        File::open(place)?.set_modified(SystemTime::now())?; // mark as recently used
         if let Some(above) = at.parent() {
             make_dirs(above, owner)?;
         }
@@ -76,7 +78,7 @@ impl Caches {
         Ok(true)
     }
 
-    /// Keeps what a build left at a place, in the stead of what was there.
+    /// Replaces a cache with the directory that a build left at `from`.
     pub fn keep(&self, place: &Path, from: &Path, owner: Owner) -> io::Result<()> {
         if !fs::symlink_metadata(from).is_ok_and(|meta| meta.is_dir()) {
             return Ok(());
@@ -101,15 +103,15 @@ impl Caches {
         }
     }
 
-    /// Where an engine keeps images, for it alone while the guard lives. Others wait.
+    /// Waits for exclusive use of the image engine's data directory, which lasts while the guard is held.
     pub async fn images(&self) -> io::Result<(PathBuf, OwnedMutexGuard<()>)> {
         let (dir, alone) = (self.dir.join(IMAGES), self.images.clone().lock_owned().await);
         make_dir(&dir)?;
-        File::open(&dir)?.set_modified(SystemTime::now())?; // used
+        File::open(&dir)?.set_modified(SystemTime::now())?; // mark as recently used
         Ok((dir, alone))
     }
 
-    /// Deletes caches, the longest unused first, until what is left is little enough and not too old.
+    /// Evicts caches, least recently used first, until the rest are within the size and age limits.
     pub fn sweep(&self) -> io::Result<()> {
         let _alone = self.alone();
         let images = self.images.try_lock();
@@ -131,7 +133,7 @@ impl Caches {
     }
 }
 
-/// Where a cache is, in the directories of a build.
+/// Returns a cache's path within a build's directories.
 pub fn at(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
     match &cache.at {
         CacheAt::Home(path) => home.join(path),
@@ -139,7 +141,8 @@ pub fn at(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
     }
 }
 
-/// Whether a source could lead us elsewhere by a link on the way from `room` to `at`. No step has run yet, so what is said stays true.
+/// Whether the path from `build_dir` to `at` contains a symlink, by which the source could redirect the copy. No step
+/// has run yet, so the result cannot change.
 pub fn is_behind_a_link(room: &Path, at: &Path) -> bool {
     let below = at.ancestors().take_while(|dir| *dir != room);
     below.into_iter().any(|dir| fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_symlink()))
@@ -154,8 +157,8 @@ fn make_dirs(dir: &Path, owner: Owner) -> io::Result<()> {
     lchown(dir, Some(owner.0), Some(owner.1))
 }
 
-/// Copies a tree with its times, by which some tools tell what is stale. `only_of`: leaves out what is somebody else's, which a
-/// build could only have linked to.
+/// Copies a tree and preserves mtimes, which some tools use to detect stale files. With `only_of`, skips files of other
+/// users, which a build could only have hard-linked.
 fn copy(from: &Path, to: &Path, owner: Option<Owner>, only_of: Option<u32>) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
@@ -172,7 +175,7 @@ fn copy(from: &Path, to: &Path, owner: Option<Owner>, only_of: Option<u32>) -> i
         } else if kind.is_file() {
             fs::copy(entry.path(), &target)?;
             let times = FileTimes::new().set_modified(meta.modified()?);
-            // One without the right to write has been copied as such.
+            // Open read-only, because the copy may not be writable.
             File::open(&target)?.set_times(times)?;
         } else {
             continue;

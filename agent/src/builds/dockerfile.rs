@@ -1,4 +1,4 @@
-//! Which images a Dockerfile takes things from: the engine that builds it has to have them first. Pure.
+//! Finds the images that a Dockerfile refers to, which the build engine must have beforehand. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -7,12 +7,12 @@ use regex::{Captures, Regex};
 
 use crate::driver::container::repository_and_tag;
 
-/// An image that a Dockerfile names.
+/// An image that a Dockerfile refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Base {
-    /// As this node's engine knows it.
+    /// Reference by which the node's engine knows the image.
     pub image: String,
-    /// What the Dockerfile calls it.
+    /// Reference used in the Dockerfile that is built.
     pub name: String,
 }
 
@@ -20,14 +20,15 @@ pub struct Base {
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})").expect("a pattern of ours, used by the tests"));
 
-/// The images of `FROM` and `COPY --from`, and the text as it is built. What is not understood stays for the engine to complain of.
+/// Returns the images of `FROM` and `COPY --from`, and the Dockerfile text to build. Unrecognized lines are left for
+/// the engine to report.
 ///
-/// An image that was not fetched but handed over has no digest an engine would find it by: one that is named so gets a tag for it.
+/// An image that is loaded rather than pulled cannot be found by digest, so digest references are rewritten to tags.
 pub fn bases(text: &str) -> (Vec<Base>, String) {
     let (mut read, mut built, mut continues) = (Reader::default(), String::with_capacity(text.len()), false);
     for line in text.split_inclusive('\n') {
         let bare = line.trim();
-        // Neither ends an instruction that goes on after it.
+        // Blank lines and comments do not end a continued instruction.
         let is_nothing = bare.is_empty() || bare.starts_with('#');
         let base = if is_nothing || continues { None } else { read.instruction(bare) };
         match base {
@@ -41,7 +42,7 @@ pub fn bases(text: &str) -> (Vec<Base>, String) {
 
 #[derive(Default)]
 struct Reader {
-    /// Those before the first stage; they stand for parts of images.
+    /// `ARG` values from before the first stage, which may appear in image references.
     args: BTreeMap<String, String>,
     stages: BTreeSet<String>,
     begun: bool,
@@ -49,7 +50,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Gives the image that an instruction names, and the word that does.
+    /// Returns the word of an instruction that refers to an image, and that image.
     fn instruction(&mut self, line: &str) -> Option<(String, Base)> {
         let (instruction, rest) = line.split_once(char::is_whitespace)?;
         let mut words = rest.split_whitespace();
@@ -65,7 +66,7 @@ impl Reader {
                 let mut words = words.skip_while(|word| word.starts_with("--"));
                 let word = words.next()?;
                 let base = self.base(self.filled_in(word));
-                // Only now: a stage may be called as the image it begins with.
+                // Add the stage last, because it may have the same name as its base image.
                 self.stages.extend(words.nth(1).map(str::to_lowercase));
                 Some((word.to_owned(), base?))
             }
@@ -92,7 +93,7 @@ impl Reader {
         VARIABLE.replace_all(text, value).into_owned()
     }
 
-    /// Unset: it is an earlier stage, nothing, or no name of an image.
+    /// Records an image reference. Returns `None` for an earlier stage, `scratch` or an invalid name.
     fn base(&mut self, image: String) -> Option<Base> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         let is_name = image.chars().all(is_plain) && image.ends_with(|c: char| c.is_ascii_alphanumeric());

@@ -1,8 +1,8 @@
-//! The engine that builds images: a `dockerd` of our own, for the time of one build.
+//! The engine that builds images: a private `dockerd` that lives for one build.
 //!
-//! Its containers are in a user namespace, so whoever the steps of a Dockerfile are there, root too, is nobody of this host. It
-//! has mounts, a network and control groups of its own, and keeps images and nothing else. So it needs no stopping: it is killed,
-//! and what it had goes with it.
+//! Its containers run in a user namespace, so every user in a Dockerfile step, including root, is unprivileged on the
+//! host. It has its own mounts, network and cgroups, and persists only images. It therefore needs no clean shutdown and
+//! is simply killed.
 
 use std::fs::{self, File};
 use std::io;
@@ -30,37 +30,39 @@ use crate::ledger::chain;
 use crate::logs;
 use crate::manager::make_dir;
 
-/// Where it sees its files and its images: their users have to reach them, and the path of a socket may have 107 bytes only.
+/// Paths at which the engine sees its files and images. Remapped users must be able to reach them, and socket paths are
+/// limited to 107 bytes.
 const HERE: &str = "/run/optimus/engine";
 const IMAGES: &str = "/run/optimus/images";
-/// Where the containerd of the host listens. It sees none of these mounts: the engine must not find it, and start its own.
+/// Socket directory of the host's containerd. That containerd cannot see the engine's mounts, so it is hidden and the
+/// engine starts its own.
 const CONTAINERD: &str = "/run/containerd";
 const SOCKET: &str = "socket";
-/// Its run, beside those of the steps of other builds.
+/// Name of the engine's run directory, beside those of the build steps.
 const RUN: &str = "dockerd";
 const ATTEMPT: u32 = 1;
-/// What is kept of its output.
+/// Size of one segment of the engine's log.
 const LOG_SEGMENT: u64 = 256 << 10;
-/// Lines of it that an error quotes.
+/// Number of log lines quoted in an error.
 const LINES: usize = 3;
 const UP_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// An engine that answers.
+/// A running image engine.
 pub struct ImageEngine {
     pub engine: Engine,
-    /// What it fetches itself for an `ADD` comes this way.
+    /// Egress for the engine's own downloads, such as those of `ADD`.
     pub way: Option<Way>,
-    /// Its socket is reached through it, so it has to be kept.
+    /// The engine's socket is reached through this descriptor, so it must stay open.
     pub dir: File,
 }
 
-/// That of the engine itself. Its steps are in the group of the build.
+/// Returns the name of the engine's own cgroup. Its steps run in the build's cgroup.
 pub fn group_name(id: BuildId) -> String {
     format!("{}.engine", room::group_name(id))
 }
 
-/// Starts it, once no other has the images. Ends when the build is ended.
+/// Starts the engine once no other one is using the image directory. It runs until the build is killed.
 pub(super) async fn start(builds: &Arc<Builds>, order: &Order, log: &Log) -> Result<ImageEngine, End> {
     let mut free = std::pin::pin!(builds.caches.images());
     let (images, alone) = tokio::select! {
@@ -97,7 +99,7 @@ pub(super) async fn start(builds: &Arc<Builds>, order: &Order, log: &Log) -> Res
     Err(End::Broken(format!("the engine that builds images did not come up: {why}; it said: {said}")))
 }
 
-/// What holds it. There before it is started, so that whoever ends the build finds all of it.
+/// The engine's cgroups and network. They are created before it starts, so that killing the build finds everything.
 struct Place {
     group: Arc<Group>,
     steps: Arc<Group>,
@@ -105,7 +107,7 @@ struct Place {
 }
 
 impl Place {
-    /// Blocking.
+    /// Creates the cgroups and the network. Blocking.
     fn make(builds: &Builds, order: &Order) -> Result<(Place, Option<Way>), End> {
         if users::current().uid != 0 || !own_user::are_there() {
             return Err(End::Broken("only an agent that is root of its host can build images, not one in a container".into()));
@@ -120,7 +122,7 @@ impl Place {
     }
 }
 
-/// Blocking.
+/// Starts `dockerd` under a runner. Blocking.
 fn launch(
     builds: &Builds,
     id: BuildId,
@@ -138,10 +140,10 @@ fn launch(
     for dir in [&own, &own.join("containerd"), &dir.join(RUN), &run_dir] {
         make_dir(dir)?;
     }
-    // Any user will do that is not root: it stands for the numbers in the lists.
+    // Any non-root user works: it only selects the ID range in the subordinate ID files.
     let nobody = users::by_name("nobody")?.ok_or_else(|| End::Broken("this host has no user nobody".into()))?;
     let (first, count) = own_user::OF_IMAGES;
-    // Without a bridge, it takes away `docker0`: that of the host is safe, because the network is another.
+    // Without a bridge, dockerd deletes `docker0`. The host's is safe, because this is another network namespace.
     let config = json!({
         "hosts": [format!("unix://{HERE}/{SOCKET}")],
         "data-root": IMAGES,
@@ -166,7 +168,7 @@ fn launch(
     }
     for list in ["/etc/subuid", "/etc/subgid"] {
         if !Path::new(list).exists() {
-            fs::write(list, "")?; // says the same as none
+            fs::write(list, "")?; // an empty file means the same as none
         }
         binds.push((own.join("users"), list.into()));
     }
@@ -199,7 +201,7 @@ fn launch(
         "image-engine",
         Box::pin(async move {
             it.wait().await;
-            drop(alone); // the next may have the images
+            drop(alone); // release the image directory
         }),
     );
     Ok(run)

@@ -1,10 +1,10 @@
-//! Images that are built of a Dockerfile.
+//! Builds an image from a Dockerfile.
 //!
 //! ```text
-//! source ─► context ─► engine of its own (user, network, groups) ─► images it begins with ─► steps ─► a file that nodes load
+//! source ─► context ─► private engine (user, network, cgroups) ─► base images ─► steps ─► an archive that nodes load
 //! ```
-//! The steps share the network of a container that does nothing else, which has the same way out as that of any other build. What
-//! a Dockerfile begins with comes from the node's own engine, which fetches it as ever.
+//! The steps share the network of an idle container, which has the same egress as any other build. Base images come
+//! from the node's own engine, which pulls them as usual.
 
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -26,11 +26,11 @@ use crate::isolation::network::{Network, RESOLVER, Way};
 use crate::logs;
 use crate::manager::make_dir;
 
-/// What the engine may print; the rest is dropped, and it is said.
+/// Limit on the engine's output. The rest is dropped, with a notice in the log.
 const OUTPUT_MAX: u64 = 8 << 20;
-/// Largest image, before it is compressed.
+/// Maximum uncompressed image size.
 const IMAGE_MAX: Bytes = Bytes::mib(8 * 1024);
-/// Where its output is, among those of steps.
+/// Attempt number under which the engine's output is logged.
 const ATTEMPT: u32 = 2;
 
 impl From<BuildError> for End {
@@ -42,7 +42,7 @@ impl From<BuildError> for End {
     }
 }
 
-/// `file`: the path of the Dockerfile.
+/// Builds the image and uploads it. `file` is the path of the Dockerfile.
 pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell: &watch::Sender<Word>, log: &Log) -> Result<Outcome, End> {
     let (dir, plan) = (builds.dir_of(order.id), &order.plan);
     make_dir(&dir)?;
@@ -66,7 +66,7 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
     let ImageEngine { engine, way, dir: _kept } = Box::pin(engine::start(builds, order, log)).await?;
     tell.send_replace(Word::Step(1));
     log.remark(ATTEMPT - 1, &format!("$ docker build -f {file}"));
-    // Also without a way out of it: a network of their own has nothing in it.
+    // The steps join this container's network even if they get no egress. It starts out empty.
     let (holder, pid) = Box::pin(hold_network(&engine, &RESOLVER.to_string(), hosts())).await?;
     let steps_way = match plan.network {
         BuildNetwork::None => None,
@@ -126,7 +126,7 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
     save_image(&engine, &image, &tar, IMAGE_MAX).await?;
     let (this, id, to) = (builds.clone(), order.id, file.clone());
     let packed = blocking(move || {
-        this.end(id); // the next image need not wait until this one is stored
+        this.end(id); // the next image build need not wait for this upload
         let content = Bytes(fs::metadata(&tar)?.len());
         let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
         let (digest, size) = bundle::compress(File::open(&tar)?, &mut out)?;
@@ -145,7 +145,7 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
     Ok(Outcome { artifact: packed.digest, image: Some(image) })
 }
 
-/// Names that this host knows by itself, for the steps too: `name:address`.
+/// Returns the host's `/etc/hosts` entries as `name:address`, for use in the steps.
 fn hosts() -> Vec<String> {
     let text = fs::read_to_string("/etc/hosts").unwrap_or_default();
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());

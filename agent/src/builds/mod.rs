@@ -1,12 +1,12 @@
-//! Builds of sources on this node.
+//! Builds source code on this node.
 //!
 //! ```text
-//! order ─► room (directories, user, control group, network) ─► caches in ─► steps, one runner each ─► caches out
-//!                                                                             └─► pack ─► offer to a server ─► done
+//! request ─► sandbox (directories, user, cgroup, network) ─► restore caches ─► steps, one runner each ─► save caches
+//!                                                                                └─► pack ─► upload to a server ─► done
 //! ```
-//! What a plan says is [`optimus_common::build`]'s business; here it is carried out. An order is known by its id: whoever asks
-//! for it again is told how it is going. Nothing of a build outlives it but its output and its caches, and none goes on that
-//! nobody asks about: the next agent, or another node, begins anew.
+//! [`optimus_common::build`] defines the plan, and this module executes it. Requests are idempotent by ID: repeating
+//! one returns its progress. Only a build's logs and caches outlive it. A build that nobody is watching is stopped, and
+//! the next agent or another node starts it again.
 
 mod caches;
 mod dockerfile;
@@ -39,25 +39,26 @@ use crate::isolation::CgroupRoot;
 use crate::logs;
 use crate::workloads::LogError;
 
-/// Builds whose output is kept.
+/// Number of builds whose logs are kept.
 const LOGS_KEPT: usize = 100;
-/// Builds whose end is remembered.
+/// Number of builds whose results are remembered.
 const KEPT: usize = 200;
-/// A build that nobody asks about for so long is stopped. A change of leaders takes less.
+/// A build that nobody watches for this long is stopped. A leader change takes less time.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// What the operator gives every build of this node, in `[build]` of `node.toml`: the company's mirrors, mostly.
+/// The operator's settings for every build on this node, from `[build]` in `node.toml`. They usually point to package
+/// mirrors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// Variables of every step: `PIP_INDEX_URL`.
+    /// Environment variables for every step, such as `PIP_INDEX_URL`.
     pub env: BTreeMap<String, String>,
-    /// A directory whose files every build finds in its home: `.npmrc`, `.m2/settings.xml`.
+    /// A directory that is copied into every build's home, for files such as `.npmrc` and `.m2/settings.xml`.
     pub home: Option<PathBuf>,
 }
 
-/// What builds are told of their node.
+/// The node's configuration and services that builds use.
 pub struct BuildConfig {
     pub data_dir: PathBuf,
     pub runner: PathBuf,
@@ -68,29 +69,30 @@ pub struct BuildConfig {
     pub container: Arc<ContainerDriver>,
 }
 
+/// Runs and tracks the builds on this node.
 pub struct Builds {
     config: BuildConfig,
-    /// Holds `ID/ATTEMPT/log.N`, and while a build goes on its directories.
+    /// Holds `ID/ATTEMPT/log.N`, and the working directories of running builds.
     dir: PathBuf,
     cgroups: Option<CgroupRoot>,
     caches: Caches,
     works: Mutex<BTreeMap<BuildId, Work>>,
-    /// Numbers of users that builds have now.
+    /// UIDs in use by running builds.
     users: Arc<Mutex<BTreeSet<u32>>>,
 }
 
-/// A build this agent knows.
+/// A build that is running or has finished.
 struct Work {
     told: watch::Receiver<Word>,
     end: CancellationToken,
 }
 
 impl Builds {
-    /// Ends and deletes what builds of an agent that died left.
+    /// Opens the build directory, and kills and deletes what a previous agent's builds left behind.
     pub fn open(config: BuildConfig) -> io::Result<Arc<Self>> {
         let dir = config.data_dir.join("builds");
         crate::manager::make_dir(&dir)?;
-        let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // without any the driver has said so
+        let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // the driver has already warned if there are none
         let caches = Caches::open(&config.data_dir.join("build-caches"))?;
         let builds = Builds { dir, cgroups, caches, config, works: Mutex::default(), users: Arc::default() };
         for build in fs::read_dir(&builds.dir)? {
@@ -103,17 +105,17 @@ impl Builds {
         Ok(Arc::new(builds))
     }
 
-    /// Kills every process of a build, and removes its control groups. Blocking.
+    /// Kills every process of a build and removes its cgroups. Blocking.
     fn end(&self, id: BuildId) {
         let Some(root) = &self.cgroups else { return };
-        // The engine first: it could start more steps.
+        // Kill the image engine first, because it could start more steps.
         for name in [engine::group_name(id), room::group_name(id)] {
             let Some(group) = root.open_group(&name) else { continue };
             let end = || {
                 group.kill_all();
                 group.delete()
             };
-            // One that was just being started may have entered it after all others were dead.
+            // Retry once: a process that was just starting may have joined after the others were killed.
             if let Err(error) = end().or_else(|_| end()) {
                 tracing::warn!(build = %id, %error, "a control group of a build is left");
             }
@@ -121,7 +123,7 @@ impl Builds {
         }
     }
 
-    /// Deletes caches that nobody needs. Blocking.
+    /// Evicts unused caches. Blocking.
     fn sweep_caches(&self) {
         if let Err(error) = self.caches.sweep() {
             tracing::warn!(%error, "failed to delete old caches of builds");
@@ -132,7 +134,7 @@ impl Builds {
         self.dir.join(id.to_string())
     }
 
-    /// Begins a build, or finds it by its id. Unset: it was to be stopped.
+    /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
     pub fn ask(self: &Arc<Self>, ask: Ask, ctx: &Context) -> Option<watch::Receiver<Word>> {
         let mut works = self.works.lock().unwrap_or_else(PoisonError::into_inner);
         let order = match ask {
@@ -144,12 +146,12 @@ impl Builds {
                 return None;
             }
         };
-        // What was broken may do better now: somebody has decided to try it here again.
+        // A build that failed through a node fault is run again: the scheduler has chosen to retry it here.
         if let Some(known) = works.get(&order.id).filter(|work| !matches!(*work.told.borrow(), Word::Broken(_))) {
             return Some(known.told.clone());
         }
         while works.len() >= KEPT {
-            // Ids are ordered by creation, or nearly so.
+            // IDs are roughly ordered by creation time.
             let over = works.iter().find(|(_, work)| !matches!(*work.told.borrow(), Word::Step(_))).map(|(id, _)| *id);
             let Some(over) = over else { break };
             works.remove(&over);
@@ -162,7 +164,7 @@ impl Builds {
         ctx.spawn("build", async move {
             let abandoned = async {
                 let mut alone = Duration::ZERO;
-                // One receiver is the list's own.
+                // One receiver belongs to the map of tracked builds.
                 while alone < ABANDONED_AFTER {
                     env.clock.sleep(LOOK_EVERY).await;
                     alone = if tell.receiver_count() > 1 { Duration::ZERO } else { alone + LOOK_EVERY };
@@ -181,7 +183,7 @@ impl Builds {
         Some(told)
     }
 
-    /// Whatever way it ended: its processes, its group and its directories go.
+    /// Removes a build's processes, cgroups and directories, however it ended.
     async fn clean_up(self: &Arc<Self>, id: BuildId) {
         let this = self.clone();
         let cleaned = tokio::task::spawn_blocking(move || {
@@ -196,7 +198,7 @@ impl Builds {
         }
     }
 
-    /// Deletes the output of the oldest builds. Blocking.
+    /// Deletes the logs of the oldest builds. Blocking.
     fn forget_logs(&self) {
         let names = fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
         let mut ids: Vec<BuildId> = names.filter_map(|name| name.parse().ok()).collect();
@@ -213,7 +215,7 @@ impl Builds {
         }
     }
 
-    /// Streams what a build printed, and with `follow` what it prints until it is over.
+    /// Streams a build's logs. With `follow`, continues until the build ends.
     pub async fn logs(&self, request: BuildLogRequest, ctx: &Context, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
         let BuildLogRequest { build, tail, follow } = request;
         let (dir, clock) = (self.dir_of(build), &*ctx.env.clock);
@@ -226,7 +228,7 @@ impl Builds {
         };
         tokio::select! {
             read = logs::stream(dir, None, tail, None, true, clock, out) => read.map_err(LogError::Read),
-            // Its last lines were written before its end was told: one more look takes them.
+            // The last lines are written before the final update, so one more poll reads them.
             _ = async {
                 let _ = told.wait_for(|word| !matches!(word, Word::Step(_))).await;
                 clock.sleep(logs::reader::FOLLOW_PAUSE * 3).await;
@@ -236,7 +238,7 @@ impl Builds {
     }
 }
 
-/// A path inside another.
+/// Joins an optional relative path to `dir`.
 fn below(dir: &Path, path: Option<&str>) -> PathBuf {
     path.map_or_else(|| dir.to_owned(), |path| dir.join(path))
 }

@@ -1,5 +1,5 @@
-//! What a build reaches: the internet and the company's network, for packages; never this host, its metadata service or the
-//! control plane.
+//! Egress proxy for builds. A build may reach the internet and the private network to download packages, but never this
+//! host, its metadata service or the control plane.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,24 +16,24 @@ use tokio::task::JoinSet;
 
 use crate::isolation::network::{RESOLVER, Way};
 
-/// Connections of one build at a time; more wait to be taken.
+/// Maximum concurrent connections per build. Others wait to be accepted.
 const CONNECTIONS_MAX: usize = 512;
-/// Questions for names at a time; more are dropped, and asked again.
+/// Maximum concurrent DNS queries. Others are dropped, and the client retries.
 const QUESTIONS_MAX: usize = 256;
 const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// After so long without an answer the next name server is asked too.
+/// Delay before the next resolver is also queried.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// Name servers that are asked, as many as by the C library.
+/// Maximum number of resolvers used, as in libc.
 const RESOLVERS_MAX: usize = 3;
-/// Longest question or answer.
+/// Maximum size of a DNS query or response.
 const DATAGRAM_MAX: usize = 4096;
-/// Refused addresses that are told of.
+/// Maximum number of blocked addresses reported in the build log.
 const TOLD_MAX: usize = 20;
-/// Where clouds answer questions of their machines, beside the link-local range.
+/// Cloud metadata service addresses outside the link-local range.
 const METADATA: [Ipv4Addr; 3] = [Ipv4Addr::new(100, 100, 100, 200), Ipv4Addr::new(168, 63, 129, 16), Ipv4Addr::new(192, 0, 0, 192)];
 
-/// Why a build may not reach an address; unset: it may.
+/// Returns the reason a build may not reach an address, or `None` if it may.
 pub fn refusal(address: IpAddr, servers: &BTreeSet<IpAddr>, is_own: impl FnOnce(IpAddr) -> bool) -> Option<&'static str> {
     let IpAddr::V4(v4) = address else { return Some("builds speak IPv4 only") };
     if v4.is_link_local() || METADATA.contains(&v4) {
@@ -48,7 +48,7 @@ pub fn refusal(address: IpAddr, servers: &BTreeSet<IpAddr>, is_own: impl FnOnce(
     None
 }
 
-/// Whether an address is this host's: then the kernel would answer from the very same.
+/// Whether an address belongs to this host. The kernel then picks that same address as the source.
 fn is_own(address: IpAddr) -> bool {
     let asked = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
         socket.connect((address, 9))?;
@@ -57,7 +57,7 @@ fn is_own(address: IpAddr) -> bool {
     asked.is_ok_and(|from| from.ip() == address)
 }
 
-/// Who answers this host's questions for names, in the order they are to be asked. Never empty.
+/// The host's DNS resolvers from `/etc/resolv.conf`, in priority order. Never empty.
 fn resolvers() -> Vec<SocketAddr> {
     resolvers_in(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
@@ -68,8 +68,8 @@ fn resolvers_in(text: &str) -> Vec<SocketAddr> {
     if found.is_empty() { vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 53))] } else { found }
 }
 
-/// Connects whoever comes with whom they want, as far as they may. `remark` is told once of each address that was refused.
-/// Ends when it is dropped, and all connections with it.
+/// Proxies a build's permitted connections and its DNS queries. Calls `remark` once for each blocked address. Dropping
+/// the future closes all connections.
 pub async fn serve(way: Way, servers: BTreeSet<IpAddr>, remark: impl Fn(String) + Send + Sync + 'static) -> io::Result<()> {
     let Way { connections, questions, steering: _steering } = way;
     let (connections, questions) = (TcpListener::from_std(connections)?, Arc::new(UdpSocket::from_std(questions)?));
@@ -95,7 +95,7 @@ pub async fn serve(way: Way, servers: BTreeSet<IpAddr>, remark: impl Fn(String) 
                 let (question, questions) = (question[..length].to_vec(), questions.clone());
                 tasks.spawn(async move {
                     if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_WITHIN, first_of(&resolvers(), |to| ask(to, &question))).await {
-                        let _ = questions.send_to(&answer, from).await; // whoever asked asks again
+                        let _ = questions.send_to(&answer, from).await; // the client retries
                     }
                     drop(place);
                 });
@@ -134,14 +134,14 @@ async fn connect<F: Fn(String)>(mut stream: TcpStream, servers: &BTreeSet<IpAddr
         }
     };
     match reached {
-        // Either side may leave at any time.
+        // Either side may disconnect at any time.
         Some(mut other) => drop(copy_bidirectional(&mut stream, &mut other).await),
-        // Broken off, as by a host that refuses.
+        // Reset the connection, as a host that refuses it would.
         None => drop(stream.set_zero_linger()),
     }
 }
 
-/// The first good answer. Each is asked a moment after the one before it, which may answer yet.
+/// Returns the first successful result. Each address is tried shortly after the previous one, which may still succeed.
 async fn first_of<T, F: Future<Output = io::Result<T>>>(all: &[SocketAddr], ask: impl Fn(SocketAddr) -> F) -> io::Result<T> {
     let mut asked = Vec::new();
     for (n, to) in (0u32..).zip(all) {
@@ -155,7 +155,7 @@ async fn first_of<T, F: Future<Output = io::Result<T>>>(all: &[SocketAddr], ask:
 }
 
 async fn ask(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    // Many a host asks over IPv6, though what it builds does not speak it.
+    // Many hosts resolve over IPv6, although builds use only IPv4.
     let any: IpAddr = if resolver.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(resolver).await?;

@@ -1,6 +1,6 @@
-//! Where the steps of a build live: directories, a user, a control group and a network of their own, and nothing else.
+//! The sandbox for a build's steps: private directories, user, cgroup and network.
 //!
-//! Steps see their directories always at the same places, so that what they remember of them in caches stays true.
+//! Steps always see their directories at the same paths, so that paths recorded in caches stay valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,24 +26,25 @@ use crate::isolation::{Group, Limits};
 use crate::launcher::toolchains;
 use crate::manager::make_dir;
 
-/// Most processes and threads of a build.
+/// Maximum number of processes and threads in a build.
 const PIDS: u32 = 1024;
-/// Users of builds, a number for each that goes on: of a range that distributions leave free.
+/// UIDs for builds, one per running build, from a range that distributions leave free.
 const USERS: std::ops::Range<u32> = 60_600..60_700;
-/// What a build may print in one step; the oldest goes.
+/// Log segment size for one step. The oldest segments are dropped.
 const LOG_SEGMENT: u64 = 2 << 20;
 const LOG_SEGMENTS: u32 = 4;
 const UMASK: u32 = 0o022;
-/// Where steps see their source and their home, whatever the agent's own directory is called and whoever may enter it.
+/// Where steps see their source and home, whatever the path and permissions of the agent's directory.
 const HERE: &str = "/run/optimus/build";
-/// Where steps find `optimus` when it is not installed: its own directory may be hidden from them, or closed to their user.
+/// Where steps find `optimus` if it is not installed. Its real directory may be hidden from them or closed to their
+/// user.
 const OWN_BIN: &str = "/run/optimus/build/bin";
-/// Directories of a build that go with it.
+/// Working directories, which are deleted with the build.
 const PARTS: [&str; 6] = ["app", "home", "tmp", "shm", "etc", ENGINE];
-/// What the engine has that builds its image.
+/// Working directory of the image engine.
 pub const ENGINE: &str = "engine";
 
-/// A number no other build has.
+/// A UID reserved for one build, released on drop.
 #[derive(Debug)]
 pub struct UserNumber {
     number: u32,
@@ -65,18 +66,19 @@ impl Drop for UserNumber {
     }
 }
 
+/// The isolated environment in which one build's steps run.
 pub struct Room {
     /// `builds/ID`
     pub dir: PathBuf,
-    /// Where the source is, on this host and as the steps see it.
+    /// Path of the source on the host. `app_seen` is its path inside the sandbox.
     pub app: PathBuf,
     pub app_seen: PathBuf,
     pub home: PathBuf,
-    /// Whose everything in it is.
+    /// Owner of all files in the sandbox.
     pub owner: Owner,
     pub network: Option<Arc<Network>>,
     pub group: Option<Arc<Group>>,
-    /// What is not as it should be, where that is allowed.
+    /// Warnings about isolation that is missing, where that is allowed.
     pub remarks: Vec<String>,
     template: StartFile,
     _user: Option<UserNumber>,
@@ -86,12 +88,12 @@ pub fn group_name(id: BuildId) -> String {
     format!("build.{id}")
 }
 
-/// Files that are on their way elsewhere.
+/// Names of the temporary files that are passed on to an engine or a server.
 pub const ARTIFACT: &str = "artifact";
 pub const CONTEXT: &str = "context.tar";
 pub const IMAGE: &str = "image.tar";
 
-/// Deletes all of a build but its output. Blocking.
+/// Deletes everything of a build except its logs. Blocking.
 pub fn clear(dir: &Path) {
     for file in [ARTIFACT, CONTEXT, IMAGE] {
         match fs::remove_file(dir.join(file)) {
@@ -112,7 +114,7 @@ pub fn clear(dir: &Path) {
 }
 
 impl Room {
-    /// Makes it, with the source laid out. The error says what this node cannot do. Blocking.
+    /// Creates the sandbox and copies the source into it. The error says what this node cannot do. Blocking.
     pub fn make(builds: &Builds, order: &Order, source: &Path) -> Result<(Room, Option<Way>), String> {
         let failed = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
         let root = users::current().uid == 0;
@@ -148,7 +150,8 @@ impl Room {
         let usual = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
         let writable = binds.iter().map(|(_, to)| to.clone()).filter(|to| !to.starts_with("/etc") && !to.is_file());
         let fence = match root {
-            // Without Landlock it may write where its user may: of what is not its own, that is nothing that stays.
+            // Without Landlock the build may write wherever its user may, which outside its own files is nothing
+            // persistent.
             true => sandbox::fence(Sandbox::Strict, writable).or_else(|_| sandbox::fence(Sandbox::Default, []))?,
             false => Default::default(),
         };
@@ -190,19 +193,19 @@ impl Room {
         Ok((Room { dir, app, app_seen, home, owner, network, group, remarks, template, _user: user }, way))
     }
 
-    /// What the runner of one command is told.
+    /// Returns the runner's start file for one command.
     pub fn start(&self, attempt: u32, argv: Vec<String>) -> StartFile {
         StartFile { attempt, argv, ..self.template.clone() }
     }
 }
 
-/// A network for a build, and the way out of it if it has one.
+/// Creates a build's network namespace, and its egress if the plan allows any.
 pub fn network(order: &Order) -> Result<(Network, Option<Way>), String> {
     Network::new(order.plan.network == BuildNetwork::Internet)
         .map_err(|error| format!("this host's kernel cannot give builds a network of their own (5.9 or later can): {error}"))
 }
 
-/// The control group that holds what a build may use; unset: this host has none, and may do without.
+/// Creates the cgroup that limits a build. Returns `None` if the host has no cgroups and may run without them.
 pub fn group(builds: &Builds, order: &Order) -> Result<Option<Arc<Group>>, String> {
     let limits =
         Limits { cpu_millicores: Some(order.plan.cpu.0), memory_limit: Some(order.plan.memory.0), memory_request: None, pids: Some(PIDS) };
@@ -218,14 +221,14 @@ pub fn group(builds: &Builds, order: &Order) -> Result<Option<Arc<Group>>, Strin
 
 type Places = (Vec<(PathBuf, PathBuf)>, PathBuf, PathBuf);
 
-/// What is seen where; the home and the source as the steps see them.
+/// Prepares the bind mounts. Also returns the home and source paths as the steps see them.
 fn places(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<Places> {
     let (app, home, etc) = (Path::new(HERE).join("app"), Path::new(HERE).join("home"), dir.join("etc"));
     for place in [&app, &home] {
         fs::create_dir_all(place)?;
     }
     make_dir(&etc)?;
-    // Programs ask who they are, and where their home is.
+    // Programs look up their user and home directory.
     let (user, group) = owner;
     let known = |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
     fs::write(etc.join("passwd"), format!("build:x:{user}:{group}::{}:/bin/sh\n{}", home.display(), known("passwd")))?;
@@ -250,7 +253,7 @@ fn places(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<Places>
         fs::OpenOptions::new().create(true).append(true).open(&place)?;
         binds.push((own.to_owned(), place));
     }
-    // Last /tmp: the agent's directory may be in it, and is not seen from then on.
+    // Mount /tmp last: it may contain the agent's directory, which is hidden from then on.
     for (part, place) in [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")] {
         if Path::new(place).is_dir() {
             binds.push((dir.join(part), place.into()));
@@ -259,7 +262,7 @@ fn places(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<Places>
     Ok((binds, home, app))
 }
 
-/// Later ones win: what is usual, what the operator says, what the plan says.
+/// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
 fn environment(builds: &Builds, order: &Order, app: &Path, home: &Path, tmp: &Path, usual_path: &str) -> BTreeMap<String, String> {
     let source = below(app, order.dir.as_deref());
     let own = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
@@ -269,7 +272,7 @@ fn environment(builds: &Builds, order: &Order, app: &Path, home: &Path, tmp: &Pa
     usual.into_iter().chain([path]).chain(given).chain(own).collect()
 }
 
-/// Addresses of the control plane's servers. Blocking: names are looked up.
+/// Resolves the addresses of the control plane's servers. Blocking, because of DNS lookups.
 pub fn addresses(servers: &[String]) -> BTreeSet<IpAddr> {
     use std::net::ToSocketAddrs as _;
     servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().map(|address| address.ip()).collect()

@@ -1,17 +1,19 @@
-//! Scripts that name their interpreter by where they were built: `#!/var/lib/…/app/.venv/bin/python3`.
+//! Rewrites shebangs that point into the build directory, such as `#!/var/lib/…/app/.venv/bin/python3`.
 //!
-//! What was built runs elsewhere, so they are changed to find it from where they are, the way pip and uv write scripts whose
-//! path is too long: a shell reads the second line as `exec`, Python as the begin of a text.
+//! The artifact runs at another path, so such scripts are changed to find their interpreter relative to themselves. pip
+//! and uv use the same form for paths that are too long: a shell reads the second line as `exec`, and Python as the
+//! start of a string.
 
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Longest script that is looked at. Launchers have a few hundred bytes.
+/// Size of the largest script that is examined. Launchers have a few hundred bytes.
 const SCRIPT_MAX: u64 = 256 << 10;
 
-/// Changes all below `dir`, which its steps saw at `seen`. How many. Blocking; nothing else writes there any more.
+/// Rewrites all scripts below `dir`, which the steps saw at `seen`, and returns their number. Blocking. Nothing else
+/// may still write there.
 pub fn relocate(dir: &Path, seen: &Path) -> io::Result<usize> {
     let mut changed = 0;
     for entry in fs::read_dir(dir)? {
@@ -28,19 +30,19 @@ pub fn relocate(dir: &Path, seen: &Path) -> io::Result<usize> {
         let is_script = fs::File::open(&path)?.read(&mut begin)? == 2 && &begin == b"#!";
         let Some(text) = is_script.then(|| fs::read_to_string(&path).ok()).flatten() else { continue };
         if let Some(text) = relocated(&text, seen) {
-            fs::write(&path, text)?; // keeps whose it is, and its mode
+            fs::write(&path, text)?; // preserves owner and mode
             changed += 1;
         }
     }
     Ok(changed)
 }
 
-/// The text of a Python script in the directory `dir`, with its interpreter found from there. Unset: it needs no change.
+/// Returns a Python script in `dir` with a relative interpreter path, or `None` if it needs no change.
 fn relocated(text: &str, dir: &Path) -> Option<String> {
     let (first, rest) = text.split_once('\n')?;
     let named = first.strip_prefix("#!")?.trim();
     let (interpreter, rest) = match rest.strip_prefix("'''exec' ").filter(|_| named == "/bin/sh") {
-        // Written so already: `'''exec' "/long/path/python" "$0" "$@"`, and a line `' '''`.
+        // Already in the long form: `'''exec' "/long/path/python" "$0" "$@"`, followed by a line `' '''`.
         Some(line) => {
             let line = line.trim_start_matches(['"', '\'']);
             let end = line.find(['"', '\'', ' ', '\n'])?;
@@ -56,12 +58,13 @@ fn relocated(text: &str, dir: &Path) -> Option<String> {
     Some(format!("#!/bin/sh\n'''exec' \"$(dirname -- \"$(realpath -- \"$0\")\")\"/'{from_here}' \"$0\" \"$@\"\n' '''\n{rest}"))
 }
 
-/// The way from a directory to a file that share more than the root. Others stay where they are.
+/// Returns the relative path from `dir` to the file `to`. `None` if they share too little of their path to move
+/// together.
 fn relative(dir: &Path, to: &Path) -> Option<String> {
     let shared: PathBuf = dir.components().zip(to.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     let up = dir.strip_prefix(&shared).ok()?.components().count();
     let down = to.strip_prefix(&shared).ok()?;
-    // In the same environment: beside the script, or a few directories away.
+    // The interpreter must be in the same environment: beside the script or a few directories away.
     let near = shared.components().count() > 2 && !to.starts_with("/usr") && !to.starts_with("/opt");
     near.then(|| "../".repeat(up) + &down.display().to_string())
 }
@@ -84,7 +87,7 @@ mod tests {
             fs::write(bin.join(name), text).unwrap();
             fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).unwrap();
         };
-        // Stands for Python: says what it was asked to run.
+        // A stand-in for Python that prints its arguments.
         write("python3", "#!/bin/sh\necho \"$1\" \"$2\"\n");
         write("short", "#!/build/here/app/venv/bin/python3\nprint(1)\n");
         write("long", "#!/bin/sh\n'''exec' \"/build/here/app/venv/bin/python3\" \"$0\" \"$@\"\n' '''\nprint(1)\n");

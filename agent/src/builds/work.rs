@@ -1,4 +1,4 @@
-//! One build, from its source to an artifact that the servers hold.
+//! Executes one build, from its source to an artifact stored on the servers.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -25,15 +25,15 @@ use crate::launcher::toolchains;
 use crate::logs;
 use crate::manager::make_dir;
 
-/// Free space below which a build is stopped: the node's workloads write to the same disk.
+/// A build is stopped when free space falls below this, because the node's workloads use the same disk.
 const DISK_LEFT: u64 = 512 << 20;
 const DISK_LOOK: Duration = Duration::from_secs(2);
 
-/// How a build ends without an artifact.
+/// The reason a build produced no artifact.
 pub(super) enum End {
-    /// It would fail anywhere.
+    /// The build would fail on any node.
     Failed(Failure),
-    /// The fault is this node's.
+    /// This node is at fault.
     Broken(String),
 }
 
@@ -69,14 +69,14 @@ pub(super) async fn carry_out(builds: &Arc<Builds>, order: &Order, tell: &watch:
     }
 }
 
-/// What people read of a build: the output of its steps, and what we say between them.
+/// A build's log: the output of its steps, and the agent's messages between them.
 pub(super) struct Log {
     pub dir: PathBuf,
     pub env: Env,
 }
 
 impl Log {
-    /// A line before the output of a step. It stands where the runner of a step writes.
+    /// Appends a message to the log of `attempt`, in the same place and format as a runner.
     pub fn remark(&self, attempt: u32, text: &str) {
         let dir = self.dir.join(attempt.to_string());
         let Timestamp(now) = self.env.clock.now();
@@ -90,7 +90,7 @@ impl Log {
     }
 }
 
-/// Resolves with the reason when the disk that a build writes to is nearly full.
+/// Completes with a message when the build's disk is nearly full.
 pub(super) async fn disk_is_full(log: &Log) -> String {
     loop {
         log.env.clock.sleep(DISK_LOOK).await;
@@ -108,7 +108,8 @@ struct Work<'a> {
     log: &'a Log,
 }
 
-/// The attempt that a step, counted from 1, writes to; the one before has our remark on it.
+/// Returns the attempt number under which a step (counted from 1) logs. The preceding number holds the agent's message
+/// about it.
 fn attempt(step: usize) -> u32 {
     step as u32 * 2
 }
@@ -159,7 +160,7 @@ impl Work<'_> {
         self.pack(room).await
     }
 
-    /// `step 2 of 3 (npm ci)`
+    /// Describes a step, as in `step 2 of 3 (npm ci)`.
     fn named(&self, step: usize) -> String {
         let steps = self.order.plan.steps_shown();
         format!("step {step} of {} ({})", steps.len(), steps.get(step.wrapping_sub(1)).map_or("", String::as_str))
@@ -193,7 +194,7 @@ impl Work<'_> {
         let (room, runner, env, attempt) = (room.clone(), self.builds.config.runner.clone(), self.log.env.clone(), attempt(number));
         let run = blocking(move || launch(&room, &runner, attempt, argv, &env)).await;
         let run = run.map_err(|end| match end {
-            // Which program is missing, says the sentence; a step of the start that fails is this node's fault.
+            // The message names the missing program. A failure in another start step is this node's fault.
             End::Failed(failure) => End::Failed(Failure { why: format!("{}: {}", self.named(number), failure.why), ..failure }),
             broken => broken,
         })?;
@@ -230,7 +231,7 @@ impl Work<'_> {
         let (builds, owner, place, at) = (self.builds.clone(), room.owner, kept.place.clone(), kept.at.clone());
         let name = kept.cache.name.clone();
         blocking(move || {
-            // The build is good without it.
+            // The build succeeds without its cache.
             if let Err(error) = builds.caches.keep(&place, &at, owner) {
                 tracing::warn!(cache = name, %error, "a cache of a build was not kept");
             }
@@ -239,7 +240,7 @@ impl Work<'_> {
         .await
     }
 
-    /// Those that each build finds as the last one left them.
+    /// Saves the unkeyed caches, which each build finds as the previous one left them.
     async fn keep_caches(&self, room: &Arc<Room>, all: &[Kept]) -> Result<(), End> {
         for kept in all.iter().filter(|kept| kept.cache.key.is_empty()) {
             self.keep(room, kept).await?;
@@ -251,7 +252,7 @@ impl Work<'_> {
         let (file, dir) = (room.dir.join(room::ARTIFACT), self.order.dir.clone());
         let (to, leave_out) = (file.clone(), self.order.plan.leave_out.clone());
         let packed = blocking(move || {
-            // A process that outlived its step could change what is packed.
+            // A process that outlived its step could modify files while they are packed.
             if let Some(group) = &room.group {
                 group.kill_all();
             }
@@ -270,7 +271,7 @@ impl Work<'_> {
     }
 }
 
-/// Gives what was made to the servers; the file goes.
+/// Uploads the artifact to the servers and deletes the file.
 pub(super) async fn offer(builds: &Builds, order: &Order, packed: &Packed, file: &Path) -> Result<(), End> {
     let offer = ArtifactOffer { build: order.id, digest: packed.digest, size: packed.size };
     let offered = builds.config.artifacts.offer(&offer, file).await;
@@ -280,7 +281,7 @@ pub(super) async fn offer(builds: &Builds, order: &Order, packed: &Packed, file:
     offered.map_err(End::Broken)
 }
 
-/// A cache of the plan: where it is kept, and where the steps find it.
+/// One of the plan's caches: its storage path and its path in the build.
 struct Kept {
     cache: Cache,
     place: PathBuf,
@@ -300,10 +301,10 @@ fn launch(room: &Room, runner: &Path, attempt: u32, argv: Vec<String>, env: &Env
     Ok(process::watch(env.clone(), room.group.clone(), run_dir, attempt, supervised)?)
 }
 
-/// Starts a program in a network. Blocking.
+/// Starts a program in a network namespace. Blocking.
 pub(super) fn start_in(network: Option<&Network>, runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Supervised, Reason> {
     let launched = std::thread::scope(|scope| {
-        // A thread of its own, which ends: only it, and what it starts, moves into the network.
+        // Use a short-lived thread, so that only it and its children enter the namespace.
         let launch = || {
             network.map_or(Ok(()), Network::enter).map_err(|error| StartError::step("enter its network", error))?;
             supervisor::launch(runner, run_dir, start)
@@ -313,11 +314,11 @@ pub(super) fn start_in(network: Option<&Network>, runner: &Path, run_dir: &Path,
     launched.map_err(|error| error.reason)
 }
 
-/// Work off the async threads.
+/// Runs `work` on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, End> + Send + 'static) -> Result<T, End> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        // The runtime ends and the agent with it: nobody is there to be told.
+        // The runtime is shutting down with the agent, so there is nobody to report to.
         Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
         Err(panicked) => Err(End::Broken(panicked.to_string())),
     }

@@ -1,15 +1,15 @@
-//! Which jar of a build runs: the one whose manifest names a main class.
+//! Picks a build's runnable jar: the one whose manifest names a main class.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// Most jars looked into.
+/// Maximum number of jars examined.
 const JARS_MAX: usize = 100;
-/// Longest manifest that is read.
+/// Maximum number of manifest bytes read.
 const MANIFEST_MAX: u64 = 64 << 10;
 
-/// Why there is no one jar to run.
+/// The reason no single runnable jar was found.
 #[derive(Debug, thiserror::Error)]
 pub enum JarError {
     #[error("failed to read {}", path.display())]
@@ -20,7 +20,8 @@ pub enum JarError {
     Several(String),
 }
 
-/// Finds it. Sources, documentation, and what a packer left beside the whole jar do not count.
+/// Finds the runnable jar in `dir`. Source, Javadoc and test jars, and the thin jars left beside a fat jar, are
+/// ignored.
 pub fn runnable(dir: &Path) -> Result<PathBuf, JarError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -48,7 +49,7 @@ fn has_main_class(path: &Path) -> io::Result<bool> {
     let mut jar = zip::ZipArchive::new(File::open(path)?)?;
     let Ok(manifest) = jar.by_name("META-INF/MANIFEST.MF") else { return Ok(false) };
     let mut text = String::new();
-    // One that is no text names nothing.
+    // A manifest that is not text names no main class.
     let read = manifest.take(MANIFEST_MAX).read_to_string(&mut text);
     Ok(read.is_ok() && text.lines().any(|line| line.starts_with("Main-Class:")))
 }

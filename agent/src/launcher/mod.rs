@@ -1,7 +1,7 @@
-//! From a source directory to something that runs.
+//! Turns a source directory into something that can run.
 //!
-//! [`detect`] says what a directory is and how it is built and started; pure, also for the CLI. [`toolchains`] finds out what
-//! this node can build and run.
+//! [`detect`] identifies a directory's project and how to build and start it. It is pure, and the CLI uses it too.
+//! [`toolchains`] finds out what this node can build and run.
 
 pub mod detect;
 pub mod jar;

@@ -1,9 +1,9 @@
-//! What this node can build and run: which toolchains it has, and in which versions.
+//! Discovers this node's toolchains and their versions.
 //!
-//! A program counts if workloads can reach it: one below root's home is of no use to them. A version manager's stand-in (mise, asdf,
-//! rustup) is followed to the program it stands for, because it would not work for another user. Versions are read from
-//! files where a toolchain has one; otherwise the program is asked, briefly: starting a JVM on every node just to be told
-//! a number is not worth it.
+//! A program counts only if workloads can reach it, so one below root's home does not. A version manager's shim (mise,
+//! asdf, rustup) is resolved to the real program, because it would not work for another user. Versions are read from
+//! files where possible, and otherwise from the program with a timeout: starting a JVM on every node just for a version
+//! number is not worth it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,38 +18,38 @@ use tokio::process::Command;
 
 use crate::driver::environment::DEFAULT_PATH;
 
-/// Longest time one program may take to say its version.
+/// Timeout for one program to print its version.
 ///
-/// The first time it comes from the disk of a host that may have just started and has much to do. Who does not answer is not
-/// counted, and builds that need it go nowhere until all are asked again, an hour later.
+/// The first run loads it from disk, possibly on a busy host that has just booted. A program that times out is not
+/// counted, and builds that need it cannot be placed until the next discovery, an hour later.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-/// Longest version that is told.
+/// Maximum length of a reported version.
 const VERSION_MAX: usize = 32;
 
 /// A toolchain of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Toolchain {
     pub version: String,
-    /// The directory its programs are in.
+    /// The directory that holds its programs.
     pub dir: PathBuf,
 }
 
-/// All of them, by their names in a plan's `tools`.
+/// Toolchains by their names in a plan's `tools`.
 pub type Toolchains = BTreeMap<&'static str, Toolchain>;
 
-/// Where the version of a toolchain stands.
+/// How to find a toolchain's version.
 enum Version {
-    /// It says so itself.
+    /// Run the program with these arguments.
     Asked(&'static [&'static str]),
-    /// `package.json` of the package the program is from.
+    /// Read `package.json` of the program's package.
     Package,
-    /// A line of a file beside its `bin`: the file, and what stands before the version.
+    /// Read a file beside its `bin`. The fields are the file name and the prefix of the version line.
     File(&'static str, &'static str),
-    /// The newest name in a directory beside the program; if none has a number, it says so itself.
+    /// Take the highest version among the names in a directory beside the program. If there is none, run the program.
     Newest(&'static str),
 }
 
-/// Name in a plan, program, version.
+/// The known toolchains, as name in a plan, program and version source.
 const KNOWN: [(&str, &str, Version); 20] = [
     ("python", "python3", Version::Asked(&["--version"])),
     ("uv", "uv", Version::Asked(&["--version"])),
@@ -73,7 +73,7 @@ const KNOWN: [(&str, &str, Version); 20] = [
     ("zsh", "zsh", Version::Asked(&["--version"])),
 ];
 
-/// Looks for all of them. Takes a second or two, and never longer than a few programs that do not answer.
+/// Discovers all toolchains. Takes a second or two, plus the timeout for each program that hangs.
 pub async fn find() -> Toolchains {
     let home = std::env::var_os("HOME").map(PathBuf::from);
     let mut dirs: Vec<PathBuf> = DEFAULT_PATH.split(':').map(PathBuf::from).collect();
@@ -92,7 +92,7 @@ pub async fn find() -> Toolchains {
     found
 }
 
-/// What was found last: it is the same for all of this host.
+/// The result of the last discovery. It is global, because it describes the host.
 static KNOWN_HERE: Mutex<Toolchains> = Mutex::new(Toolchains::new());
 
 fn of_plan(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
@@ -100,17 +100,17 @@ fn of_plan(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
     plan.tools.iter().filter_map(|tool| Some((tool, known.get(tool.name.as_str())?.clone()))).collect()
 }
 
-/// `PATH` of what a plan says, with its source in `dir`: its own programs, those of its tools, and `usual`.
+/// Returns `PATH` for a plan whose source is in `dir`: its own programs, then its tools, then `usual`.
 pub fn path(plan: &BuildPlan, dir: &Path, usual: &str) -> String {
     let own = plan.path.iter().map(|below| dir.join(below));
-    // Those in a usual place are found there, and bring no strangers to the front.
+    // Skip directories that are already in `usual`. Moving them forward would also promote unrelated programs.
     let tools = of_plan(plan).into_iter().map(|(_, tool)| tool.dir);
     let tools = tools.filter(|dir| !usual.split(':').any(|known| Path::new(known) == dir));
     let first: Vec<String> = own.chain(tools).map(|dir| dir.display().to_string()).collect();
     first.iter().map(String::as_str).chain([usual]).collect::<Vec<_>>().join(":")
 }
 
-/// The versions that a plan's tools have here, as one text.
+/// Returns the local versions of a plan's tools as one string.
 pub fn versions(plan: &BuildPlan) -> String {
     of_plan(plan).iter().map(|(tool, here)| format!("{} {}\n", tool.name, here.version)).collect()
 }
@@ -141,13 +141,13 @@ fn is_program(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0)
 }
 
-/// Whether a user without rights can run it: every directory on the way lets them through.
+/// Whether an unprivileged user can run the program, including traversing every directory on its path.
 fn reachable(path: &Path) -> bool {
     let open = |path: &Path| path.ancestors().all(|part| fs::metadata(part).is_ok_and(|data| data.permissions().mode() & 0o001 != 0));
     open(path) && fs::canonicalize(path).is_ok_and(|real| open(&real))
 }
 
-/// The program that a version manager's stand-in starts. Anything else is itself.
+/// Resolves a version manager's shim to the real program. Any other path is returned unchanged.
 async fn behind(path: &Path, program: &str) -> Option<PathBuf> {
     let dir = path.parent()?;
     let manager = match fs::canonicalize(path).ok()?.file_name()?.to_str()? {
@@ -180,11 +180,11 @@ async fn version_of(name: &str, path: &Path, version: &Version) -> Option<String
             text.lines().find_map(|line| line.strip_prefix(before))?.to_owned()
         }
         Version::Newest(below) => {
-            // `8.0.404`, or `gradle-core-8.10.jar`; a link may hide the number.
+            // A name such as `8.0.404` or `gradle-core-8.10.jar`. A symlink may hide the number.
             let own = |entry: std::io::Result<fs::DirEntry>| {
                 let path = fs::canonicalize(entry.ok()?.path()).ok()?;
                 let name = path.file_name()?.to_str()?;
-                // Beside a library called so lie many others.
+                // The directory holds many other libraries besides the core one.
                 let own = match *below {
                     "../lib" => ["gradle-core-", "maven-core-", "maven3-core-"].into_iter().find_map(|core| name.strip_prefix(core))?,
                     _ => name,
@@ -201,7 +201,7 @@ async fn version_of(name: &str, path: &Path, version: &Version) -> Option<String
     number(&text)
 }
 
-/// The first version in a text: `Python 3.11.7`.
+/// Extracts the first version from text such as `Python 3.11.7`.
 fn number(text: &str) -> Option<String> {
     let in_word = |at: usize| text[..at].ends_with(|c: char| c.is_ascii_alphabetic() && c != 'v');
     let start = text.char_indices().find(|(at, c)| c.is_ascii_digit() && !in_word(*at))?.0;
@@ -209,7 +209,7 @@ fn number(text: &str) -> Option<String> {
     Some(version.trim_end_matches('.').to_owned())
 }
 
-/// What a program prints, started with nothing of our own environment and away from every project.
+/// Runs a program with a clean environment, outside any project directory, and returns its stdout.
 async fn ask(program: &Path, words: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command
@@ -260,7 +260,7 @@ mod tests {
         let told: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
         assert_eq!(told, ["dotnet 10.0.100", "java 17.0.9", "npm 10.2.4", "python 3.11.7"]);
 
-        // What others cannot enter is no toolchain of theirs.
+        // A toolchain in a directory that other users cannot enter is ignored.
         fs::set_permissions(&bin, fs::Permissions::from_mode(0o700)).unwrap();
         assert_eq!(find_in(&[bin], true).await, Toolchains::new());
     }

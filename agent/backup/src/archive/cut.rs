@@ -1,36 +1,37 @@
-//! Where files are cut into the parts that a repository stores.
+//! Content-defined chunking of files with a gear hash.
 //!
-//! Each byte adds a random number to a sum that is doubled before ("gear"), so that the last 64 bytes decide, and cuts move along
-//! with the content. A part may end where the highest bits of the sum are 0: many of them before the wanted size, and fewer after
-//! it. So most parts are about that large, and a change in the middle of a file costs one of them. The numbers come from a
-//! secret of the repository: nobody else can tell a file by the sizes of its parts.
+//! For each byte the hash is doubled and a random number is added, so it depends on the last 64 bytes only and chunk
+//! boundaries move with the content. A chunk may end where the hash's highest bits are 0. More zero bits are required
+//! before the target size than after it, so most chunks are close to that size and a change in the middle of a file
+//! costs one chunk. The random numbers derive from a repository secret, so nobody else can identify a file by its chunk
+//! sizes.
 
 use std::io::{self, Read};
 
 use super::spare::Spare;
 
-/// Smallest part, but for the last one of a file.
+/// Minimum chunk size, except for the last chunk of a file.
 const SIZE_MIN: usize = 512 << 10;
 const SIZE_WANTED: usize = 1 << 20;
-/// Few are larger.
+/// Initial buffer capacity. Few chunks are larger.
 const SIZE_USUAL: usize = 3 << 19;
 pub const SIZE_MAX: usize = 4 << 20;
-/// Bytes that decide.
+/// Number of bytes that the rolling hash depends on.
 const WINDOW: usize = 64;
-/// Read at once while a cut is looked for.
+/// Bytes read at a time while searching for a boundary.
 const PIECE: usize = 128 << 10;
 
-/// The `bits` highest ones. Of random numbers, one in 2 to the power of `bits` has none of them.
+/// Mask of the highest `bits` bits. One in 2^`bits` random numbers has none of them set.
 const fn highest(bits: u32) -> u64 {
     !(u64::MAX >> bits)
 }
 
-/// What a sum must not have for a cut, up to which size of the part.
+/// The hash bits that must be 0 at a boundary, and the chunk size up to which each mask applies.
 const CUTS: [(u64, usize); 2] = [(highest(22), SIZE_WANTED), (highest(18), SIZE_MAX)];
 
 pub struct Cutter([u64; 256]);
 
-/// How far a part was looked at.
+/// Progress of the boundary search in one chunk.
 #[derive(Default)]
 struct Look {
     at: usize,
@@ -49,8 +50,8 @@ impl Cutter {
         }))
     }
 
-    /// The parts of what is read, each at most [`SIZE_MAX`] long. `size`: about as much as there is. Who is done with a part may give
-    /// its memory to `spare`.
+    /// Splits `from` into chunks of at most [`SIZE_MAX`] bytes. `size` is an estimate of the total length. The caller
+    /// may return each chunk's buffer to `pool`.
     pub fn parts<R: Read>(&self, from: R, size: u64, spare: &Spare) -> Parts<'_, R> {
         let left = usize::try_from(size).unwrap_or(usize::MAX);
         Parts { cutter: self, from, left, rest: None, is_over: false, spare: spare.clone() }
@@ -60,7 +61,7 @@ impl Cutter {
         (sum << 1).wrapping_add(self.0[usize::from(byte)])
     }
 
-    /// The length of the first part. None: that takes more of the content.
+    /// Returns the length of the first chunk, or `None` if more content is needed to find its end.
     fn first(&self, content: &[u8], look: &mut Look) -> Option<usize> {
         if content.len() <= SIZE_MIN {
             return None;
@@ -88,18 +89,18 @@ impl Cutter {
 pub struct Parts<'a, R> {
     cutter: &'a Cutter,
     from: R,
-    /// About as much is still to be read.
+    /// Estimate of the bytes still to be read.
     left: usize,
-    /// Was read with the part before.
+    /// Bytes that were read past the end of the previous chunk.
     rest: Option<Vec<u8>>,
     is_over: bool,
     spare: Spare,
 }
 
 impl<R> Parts<'_, R> {
-    /// Memory for a part that begins so.
+    /// Returns a buffer for a new chunk that starts with `with`.
     fn begin(&self, with: &[u8]) -> Vec<u8> {
-        // One byte more, so that the end of a file is seen without another look.
+        // Reserve one extra byte, so that end of file is detected without growing the buffer.
         let mut part = self.spare.take(SIZE_USUAL.min(self.left.saturating_add(with.len() + 1)));
         part.clear();
         part.extend_from_slice(with);
@@ -125,7 +126,7 @@ impl<R: Read> Iterator for Parts<'_, R> {
                 self.spare.give(part);
                 return None;
             }
-            // No cut comes before the smallest size.
+            // There is no boundary before the minimum size.
             let wanted = SIZE_MIN.saturating_sub(part.len()) + PIECE;
             match self.from.by_ref().take(wanted as u64).read_to_end(&mut part) {
                 Ok(read) => (self.is_over, self.left) = (read < wanted, self.left.saturating_sub(read)),

@@ -1,8 +1,9 @@
-//! Reads directories into a repository of restic's format: walks, cuts files, and stores what it does not have (ADR 0099).
+//! Archives directories into a restic repository: walks them, splits files into chunks and stores the new chunks (ADR
+//! 0099).
 //!
-//! Several passes may follow each other; each stores only what changed since the one before. The last may have to be quick, as
-//! a workload stands still for it: then it asks for the times of all files and reads the changed ones, and nothing else. What
-//! was read is packed by other threads, and written once the workload goes on.
+//! A backup may take several passes, each storing only what changed since the previous one. The last pass must be quick
+//! if a workload is frozen for it, so it only stats all files and reads the changed ones. Other threads pack the data,
+//! and it is written once the workload is thawed.
 
 mod cut;
 mod pack;
@@ -36,10 +37,10 @@ pub use self::store::Store;
 use crate::crypt::sum_of;
 use crate::source::{self, Counters, LeftOut, Top};
 
-/// Longest path, with the zero at its end. A file that has none cannot be restored.
+/// Maximum path length, including the trailing NUL. A file with a longer path cannot be restored.
 const PATH_MAX: usize = 4096;
 
-/// What a pass has met.
+/// Result of one pass over the sources.
 #[derive(Debug, Default)]
 pub struct Pass {
     pub tree: TreeId,
@@ -49,74 +50,77 @@ pub struct Pass {
     pub left_out: LeftOut,
 }
 
+/// Reads the sources of one backup into a repository, in one or more passes.
 pub struct Archive {
     pub store: Store,
     cutter: Cutter,
     sources: Vec<Source>,
-    /// Paths in the snapshot, below which files may be missing.
+    /// Snapshot paths below which missing files are tolerated.
     tolerated: Vec<PathBuf>,
-    /// Paths in the snapshot, too: files that are not wanted, and directories that are to be empty.
+    /// Snapshot paths of files to skip and of directories to store as empty.
     excluded: BTreeSet<PathBuf>,
     counters: Arc<Counters>,
-    /// Files that changed since then may change again without a trace: a page of a mapped file that is dirty already can be
-    /// written without another change of its times. They are stored with a time that matches none, so that they are read again.
+    /// Files changed after this time may change again undetectably: writing to an already dirty page of a mapped file
+    /// does not update the file's timestamps. Such files are stored with a ctime that never matches, so that they are
+    /// read again.
     pub settled_before: Timestamp,
-    /// Directories as the pass before has left them, by their paths in the snapshot.
+    /// State of each directory after the previous pass, by snapshot path.
     seen: BTreeMap<PathBuf, Seen>,
 }
 
 #[derive(Clone, Copy)]
 struct Seen {
-    /// The sum of what its entries were. None: they have to be looked at one by one.
+    /// Hash of the entries' metadata. `None` if the entries must be compared one by one.
     mark: Option<u64>,
     tree: TreeId,
-    /// Right in it.
+    /// Number of files directly in the directory.
     files: u64,
     bytes: u64,
 }
 
-/// A pass that is under way.
+/// State of a pass in progress.
 struct Work<'a> {
     pass: Pass,
     packer: &'a mut Packer,
     goes_on: &'a dyn Fn() -> bool,
 }
 
-/// What has a name in a directory.
+/// A directory entry: its name and `stat` result.
 type Entry = (OsString, io::Result<Stat>);
 
 /// A directory that is being read.
 struct Open {
     handle: File,
-    /// In its source, and in the snapshot.
+    /// Path relative to the source.
     inside: PathBuf,
+    /// Path in the snapshot.
     shown: PathBuf,
     entries: IntoIter<Entry>,
     seen: Seen,
-    /// What the directory above says of it, and said before. None: that one says what it said.
+    /// The directory's node in its parent tree, and its previous node. `None` if the parent's entries are unchanged.
     node: Option<(Node, Option<Node>)>,
     content: Content,
 }
 
 enum Content {
-    /// What it was, but for these directories in it.
+    /// The entries are unchanged, except for the subtrees of these subdirectories.
     AsBefore(BTreeMap<OsString, TreeId>),
     Read(Vec<Node>, Option<Box<Before>>),
 }
 
-/// What was in a directory before.
+/// The previous version of a directory, compared entry by entry with the current one.
 struct Before {
     tree: TreeId,
     nodes: Peekable<IntoIter<Node>>,
-    /// So far all of it is there as it was, and nothing else.
+    /// Whether all entries compared so far are identical, with none added or removed.
     is_same: bool,
 }
 
-/// Why something is not in the snapshot.
+/// The reason an entry could not be archived.
 enum Trouble {
-    /// It cannot be read.
+    /// This entry cannot be read.
     Here(io::Error),
-    /// There will be no snapshot.
+    /// The whole backup fails.
     Everywhere(Failure),
 }
 
@@ -133,7 +137,7 @@ impl From<Failure> for Trouble {
 }
 
 impl Before {
-    /// What had this name. They are asked for in their order.
+    /// Returns the previous node with this name. Names must be requested in sorted order.
     fn take(&mut self, name: &OsStr) -> Option<Node> {
         while let Some(next) = self.nodes.peek() {
             let order = (*next.name()).cmp(name);
@@ -152,7 +156,7 @@ impl Before {
 }
 
 impl Open {
-    /// Something in it is not what it was, or left out.
+    /// Records that an entry changed or was skipped.
     fn differs(&mut self) {
         if let Content::Read(_, Some(before)) = &mut self.content {
             before.is_same = false;
@@ -173,8 +177,8 @@ fn is_of(kind: FileType, found: &Stat) -> bool {
     FileType::from_raw_mode(found.st_mode) == kind
 }
 
-/// As the format asks for: by the bytes of their names, each once. A file that is made anew while its directory is listed may come
-/// twice.
+/// Sorts entries by name bytes and removes duplicates, as the format requires. A file that is recreated while its
+/// directory is being listed may appear twice.
 fn in_order(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     entries.dedup_by(|a, b| a.0 == b.0);
@@ -182,7 +186,7 @@ fn in_order(mut entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 impl Archive {
-    /// What changed before `settled_before` and not since is as its times say.
+    /// Creates an archiver that trusts the timestamps of files last changed before `settled_before`.
     pub fn new(store: Store, order: &Backup, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
         let mut sources = order.sources.clone();
         sources.sort_by(|a, b| a.name.cmp(&b.name));
@@ -198,8 +202,8 @@ impl Archive {
         }
     }
 
-    /// Reads all sources, each at the top of the snapshot under its name. What is as it was in `before` is not read again. It ends
-    /// early once `goes_on` says no.
+    /// Reads all sources, each into a top-level directory of the snapshot named after it. Files unchanged since the
+    /// tree `before` are not read again. Stops early once `should_continue` returns false.
     pub fn read(&mut self, before: Option<TreeId>, packer: &mut Packer, goes_on: &dyn Fn() -> bool) -> Result<Pass, Failure> {
         let mut work = Work { pass: Pass::default(), packer, goes_on };
         let before = before.and_then(|tree| self.store.tree(&tree).ok()).unwrap_or_default();
@@ -219,7 +223,7 @@ impl Archive {
         Ok(work.pass)
     }
 
-    /// Reads a source from its top down.
+    /// Walks one source depth-first.
     fn walk(&mut self, source: &Source, top: &Top, first: Open, work: &mut Work<'_>) -> Result<Option<Node>, Failure> {
         let (mut above, mut open) = (Vec::new(), first);
         loop {
@@ -241,7 +245,7 @@ impl Archive {
                             above.push(std::mem::replace(&mut open, next));
                             continue;
                         }
-                        // Deleted since it was listed, whatever has its name now.
+                        // The directory was deleted after it was listed, even if its name has been reused.
                         Err(error) if source::is_moved(&error) => io::ErrorKind::NotFound.into(),
                         Err(error) => error,
                     }
@@ -261,7 +265,8 @@ impl Archive {
         }
     }
 
-    /// Lists a directory. `wanted`: the one above asks what to say of it, and what it said before.
+    /// Opens and lists a directory. `wanted` is `Some` if the parent needs a new node for it, and holds the previous
+    /// node.
     fn enter(&mut self, top: &Top, inside: PathBuf, shown: PathBuf, wanted: Option<Option<Node>>) -> io::Result<Open> {
         let path = if inside.as_os_str().is_empty() { Path::new(".") } else { &inside };
         let handle = top.open(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
@@ -278,7 +283,7 @@ impl Archive {
             }
             was => {
                 let tree = was.map(|was| was.tree).or_else(|| node.as_ref()?.1.as_ref()?.subtree);
-                // What cannot be read of it is read anew where it comes from.
+                // If the previous tree is unreadable, the directory is read again from the source.
                 let before = tree.and_then(|tree| Some((tree, self.store.tree(&tree).ok()?)));
                 let before = before.map(|(tree, nodes)| Box::new(Before { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
                 (Content::Read(vec![], before), Seen { mark, tree: TreeId::default(), files: 0, bytes: 0 })
@@ -287,7 +292,7 @@ impl Archive {
         Ok(Open { handle, inside, shown, entries: entries.into_iter(), seen, node, content })
     }
 
-    /// What is in a directory and wanted.
+    /// Lists the entries of a directory that are not excluded.
     fn list(&self, dir: &File, shown: &Path) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         if self.excluded.contains(shown) {
@@ -314,7 +319,7 @@ impl Archive {
         source::is_settled(changed_at, self.settled_before)
     }
 
-    /// Differs if anything in a directory does, but for what is in directories below.
+    /// Hashes the metadata of a directory's entries. The hash does not cover the contents of subdirectories.
     fn mark(&self, entries: &[Entry]) -> Option<u64> {
         let mut hash = DefaultHasher::new();
         for (name, found) in entries {
@@ -328,7 +333,7 @@ impl Archive {
         Some(hash.finish())
     }
 
-    /// Stores what a directory holds, and tells the one above; or, if there is none, who asks.
+    /// Stores a finished directory and records it in its parent. Returns its node if there is no parent.
     fn leave(&mut self, open: Open, above: Option<&mut Open>, work: &mut Work<'_>) -> Result<Option<Node>, Failure> {
         let Open { shown, mut seen, node, content, .. } = open;
         seen.tree = match content {
@@ -373,7 +378,7 @@ impl Archive {
         }
     }
 
-    /// Takes a file, or whatever it is, as it was before, or stores what is new of it.
+    /// Archives one non-directory entry, reusing its previous node if it is unchanged.
     fn file(&mut self, open: &mut Open, name: &OsStr, found: &Stat, work: &mut Work<'_>) -> Result<(), Trouble> {
         self.counters.files.fetch_add(1, Ordering::Relaxed);
         let Content::Read(nodes, before) = &mut open.content else { return Ok(()) };
@@ -405,7 +410,7 @@ impl Archive {
         if !is_file {
             return Ok(node);
         }
-        // As much of it as it had when it was opened: what a log gained since belongs to the next backup.
+        // Read only up to the size at open time. Data appended since belongs to the next backup.
         let (mut content, mut left) = (Vec::new(), node.meta.size);
         for part in self.cutter.parts(found.take(left), left, &work.packer.spare) {
             let part = part?;

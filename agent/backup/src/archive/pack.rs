@@ -1,10 +1,10 @@
-//! Writes packs, which are files of a repository with many parts each, and the index that tells where each part is.
+//! Writes pack files, which hold many blobs each, and the index files that locate each blob.
 //!
 //! ```text
-//! whoever reads ──parts──► sealers ──► collector ──packs──► writers ──► storage, and in the end its index
-//!       └──────────directories, sealed at once───────packs─────┘
+//! reader ──data blobs──► sealers ──► collector ──packs──► writers ──► storage (packs, then the index)
+//!    └──────────tree blobs, sealed inline────────packs──────┘
 //! ```
-//! What is written after a failure helps nobody: from the first one on, all that comes is dropped.
+//! Data written after a failure is useless, so all input is dropped after the first one.
 
 use std::io::{self, BufWriter};
 use std::num::NonZeroU32;
@@ -27,28 +27,31 @@ use super::spare::Spare;
 use crate::crypt::{Cipher, OVERHEAD, Sum, id_of};
 use crate::storage::{Kind, Storage};
 
-/// More of them than one reader keeps busy.
+/// Maximum number of sealer threads. One reader cannot keep more busy.
 const SEALERS_MAX: usize = 4;
-/// Memory of a part that is kept for the next ones: most need no more.
+/// Largest chunk buffer that is kept for reuse. Most chunks fit in it.
 const PART_KEPT: usize = 2 << 20;
-/// Storage is slow to answer, not to take.
+/// Number of writer threads. Storage is limited by latency, not throughput.
 const WRITERS: usize = 2;
-/// Small parts travel together, until they are so many bytes.
+/// Small blobs are batched until they total this many bytes.
 const BATCH: usize = 1 << 20;
-/// Batches that wait for a sealer.
+/// Number of batches queued for the sealers.
 const WAITING: usize = 2;
-/// The same while a workload stands still for whoever reads: memory for a few hundred mebibytes, which its changes seldom take.
+/// Queue depth while a workload is frozen for the reader. It buffers a few hundred MiB, which the changes seldom
+/// exceed.
 const WAITING_URGENT: usize = 100;
-/// Most parts in a pack: what is in it is read at once.
+/// Maximum number of blobs in a pack. A pack's header is read in one piece.
 const PARTS_MAX: usize = 10_000;
-/// Largest pack, but for its last part. Several are in memory.
+/// Maximum pack size, not counting its last blob. Several packs are in memory at once.
 const PACK_MAX: u64 = 128 << 20;
-/// Whoever dies leaves packs that nobody knows, of this time at most: the next one finds the others.
+/// Interval between index writes. A killed backup leaves at most this period's packs unindexed, and the next backup
+/// reuses the rest.
 const INDEX_EVERY: Duration = Duration::from_secs(300);
-/// Parts in an index, but for those of its last pack: whoever reads it has all of it in memory. restic's number.
+/// Maximum number of blobs in an index file, not counting its last pack. Readers hold a whole file in memory. The value
+/// is restic's.
 const INDEX_MAX: usize = 50_000;
 
-/// Where a part is.
+/// Location of a blob in a pack.
 #[derive(Clone, Copy)]
 pub struct Place {
     pub pack: Id,
@@ -57,7 +60,7 @@ pub struct Place {
     pub unpacked: Option<NonZeroU32>,
 }
 
-/// How large packs are to be.
+/// Target sizes of data packs and tree packs.
 #[derive(Clone, Copy)]
 pub struct Sizes {
     parts: usize,
@@ -65,10 +68,10 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// `stored`: bytes of parts of files and of directories that are in the repository.
+    /// `stored` holds the bytes of data blobs and of tree blobs already in the repository.
     pub fn new(config: &ConfigFile, stored: [u64; 2]) -> Self {
         let [parts, trees] = [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
-            // As the library has it, which finds packs of a third of this size large enough.
+            // Same formula as rustic_core, which accepts packs of a third of this size.
             let (least, growth, most) = config.packsize(kind);
             let size = u64::from(least) + stored.isqrt() * u64::from(growth);
             (size.min(u64::from(most)) / 2).min(PACK_MAX) as usize
@@ -77,16 +80,16 @@ impl Sizes {
     }
 }
 
-/// What came to a repository.
+/// The data that a [`Packer`] added to a repository.
 #[derive(Default)]
 pub struct Added {
     pub trees: Vec<(Id, Place)>,
-    /// As they were read, and as they are stored.
+    /// Size before compression and encryption. `stored_bytes` is the size after them.
     pub bytes: u64,
     pub stored_bytes: u64,
 }
 
-/// A part, as the index has it.
+/// A blob's entry in an index file.
 #[derive(Serialize)]
 struct Entry {
     id: Id,
@@ -109,7 +112,7 @@ struct Index {
     packs: Vec<Listed>,
 }
 
-/// Goes back to where it is from once nobody needs it.
+/// A buffer that returns to its pool when dropped.
 struct Lent {
     content: Vec<u8>,
     from: Spare,
@@ -133,7 +136,7 @@ struct Pack {
     size: usize,
     memory: Lent,
     hash: Context,
-    /// What the pack says of its parts itself.
+    /// The pack header, which lists the pack's blobs.
     head: Vec<u8>,
     entries: Vec<Entry>,
 }
@@ -146,7 +149,7 @@ struct Full {
 
 impl Pack {
     fn new(kind: BlobType, size: usize, spare: &Spare) -> Self {
-        // The last part may go beyond the size. Memory that is not written to costs nothing.
+        // The last blob may exceed the target size. Pages that are never written cost no memory.
         let mut content = spare.take(size + SIZE_MAX + OVERHEAD);
         content.clear();
         let memory = Lent { content, from: spare.clone() };
@@ -197,7 +200,7 @@ struct Shared {
 
 struct Written {
     added: Added,
-    /// They are in no index yet, the oldest since then.
+    /// Packs that are not in an index file yet. The oldest was written at `since`.
     packs: Vec<Listed>,
     since: Instant,
 }
@@ -214,10 +217,10 @@ fn storage_failed(error: io::Error) -> Failure {
     Failure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
 }
 
-/// Writes a file that is no pack: an index, or a snapshot.
+/// Compresses, encrypts and writes a file other than a pack: an index or a snapshot.
 pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Serialize) -> Result<Id, Failure> {
     let pack = || {
-        // 2: the rest is compressed. It is so piece by piece, as an index may be large.
+        // A leading 2 marks the rest as compressed. Compress as a stream, because an index may be large.
         let mut packed = BufWriter::new(zstd::Encoder::new(vec![2u8], LEVEL)?);
         serde_json::to_writer(&mut packed, value)?;
         packed.into_inner()?.finish()
@@ -237,7 +240,7 @@ impl Shared {
         self.cancelled.load(Ordering::Relaxed) || lock(&self.failed).is_some()
     }
 
-    /// Why it is over.
+    /// Fails if the packer was cancelled or has failed.
     fn check(&self) -> Result<(), Failure> {
         if self.cancelled.load(Ordering::Relaxed) {
             return Err(Failure::new(FailureKind::Cancelled, "cancelled"));
@@ -275,16 +278,16 @@ impl Shared {
     }
 }
 
-/// The next of what several threads take from. None: there is no more.
+/// Receives from a channel shared by several threads. Returns `None` once it is closed and empty.
 fn next<T>(of: &Mutex<Receiver<T>>) -> Option<T> {
     lock(of).recv().ok()
 }
 
 type Batch = Vec<(Sum, Vec<u8>)>;
 
-/// Takes what is new. Dropped before its end, it has written some packs that nothing needs.
+/// Seals, packs and writes new blobs. Dropping it before [`Packer::finish`] leaves some unreferenced packs behind.
 pub struct Packer {
-    /// Memory of parts that are sealed, for the next ones.
+    /// Buffers of chunks that have been sealed, for reuse.
     pub spare: Spare,
     shared: Arc<Shared>,
     batch: Batch,
@@ -292,7 +295,7 @@ pub struct Packer {
     batches: Option<SyncSender<Batch>>,
     sealer: Sealer,
     trees: Pack,
-    /// Packs of directories on their way to a writer.
+    /// Finished tree packs that have not been sent to a writer yet.
     full: Vec<Full>,
     is_urgent: bool,
     packs: Option<SyncSender<Full>>,
@@ -300,7 +303,8 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// Once `cancelled` is set it writes nothing more. `is_urgent`: whoever reads is not to wait for the storage.
+    /// Starts the threads. Nothing is written once `cancelled` is set. With `is_urgent`, input is buffered so that the
+    /// reader does not wait for storage.
     pub fn start(
         storage: Arc<dyn Storage>,
         cipher: Arc<Cipher>,
@@ -331,7 +335,7 @@ impl Packer {
                         Ok((sum, sealed))
                     });
                     match sealed.collect::<io::Result<Vec<_>>>() {
-                        // If nobody takes it, its end tells why.
+                        // If the collector is gone, joining it reports the failure.
                         Ok(sealed) => drop(give_sealed.send(sealed)),
                         Err(error) => shared.fail(Failure::new(FailureKind::Storage, error.to_string())),
                     }
@@ -350,12 +354,12 @@ impl Packer {
                     }
                     packed.give(part.bytes);
                     if pack.is_full() {
-                        let _ = packs.send(pack.close(&shared.cipher)); // as above
-                        pack = new(); // not before: whoever takes one has given back another
+                        let _ = packs.send(pack.close(&shared.cipher)); // joining the writers reports a failure
+                        pack = new(); // only now: the writer that took the pack has released a buffer
                     }
                 }
                 if !pack.entries.is_empty() {
-                    let _ = packs.send(pack.close(&shared.cipher)); // as above
+                    let _ = packs.send(pack.close(&shared.cipher)); // joining the writers reports a failure
                 }
             }
         }));
@@ -376,7 +380,7 @@ impl Packer {
         Ok(Packer { spare, shared, batch: vec![], batch_bytes: 0, batches, sealer, trees, full: vec![], is_urgent, packs, threads })
     }
 
-    /// Takes a part of a file.
+    /// Adds a data blob.
     pub fn add(&mut self, sum: Sum, part: Vec<u8>) -> Result<(), Failure> {
         self.batch_bytes += part.len();
         self.batch.push((sum, part));
@@ -390,7 +394,7 @@ impl Packer {
         self.shared.check().and(if sent { Ok(()) } else { Err(broke_down()) })
     }
 
-    /// Takes a directory; gives it as it is stored.
+    /// Adds a tree blob and returns it in sealed form.
     pub fn add_tree(&mut self, sum: &Sum, json: &[u8]) -> Result<Sealed, Failure> {
         let sealed = self.sealer.seal(json, true).map_err(|error| Failure::new(FailureKind::Storage, error.to_string()))?;
         self.trees.add(sum, &sealed)?;
@@ -416,7 +420,7 @@ impl Packer {
         Ok(())
     }
 
-    /// Waits until all is written and in the index.
+    /// Waits until all blobs are written and indexed.
     pub fn finish(mut self) -> Result<Added, Failure> {
         if !self.batch.is_empty() {
             self.send_batch()?;
@@ -468,7 +472,7 @@ mod tests {
         let (open, opened) = mpsc::channel::<()>();
         let opened = Mutex::new(opened);
         let storage = watched(dir.path(), move |_| {
-            let _ = lock(&opened).recv(); // until the other end is dropped
+            let _ = lock(&opened).recv(); // blocks until the sender is dropped
         });
         storage.create().unwrap();
         let sizes = Sizes { parts: 1, trees: 1 };

@@ -1,4 +1,5 @@
-//! Parts as a repository keeps them: compressed where that saves something, encrypted, and read back before they count.
+//! Encodes blobs for storage: compresses them where that saves space, encrypts them, and verifies the result by
+//! decoding it.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -10,18 +11,20 @@ use zstd::zstd_safe::compress_bound;
 use super::spare::Spare;
 use crate::crypt::{Cipher, OVERHEAD};
 
-/// To say that a part is compressed takes about as much, in its pack and in the index.
+/// Minimum saving from compression. Marking a blob as compressed costs about this much in the pack and the index.
 const SAVED_MIN: usize = 16;
-/// zstd's own choice.
+/// zstd's default compression level.
 pub const LEVEL: i32 = 0;
 
+/// A blob as it is stored: encrypted and possibly compressed.
 pub struct Sealed {
     pub bytes: Vec<u8>,
-    /// What it comes to when it is unpacked. None: it is not compressed.
+    /// Uncompressed length, or `None` if the blob is not compressed.
     pub unpacked: Option<NonZeroU32>,
 }
 
-/// Reads them. As the one below, it keeps its tables and buffers: to make them anew for each small file takes longer than the file.
+/// Decrypts and decompresses blobs. Like [`Sealer`], it reuses its tables and buffers, because creating them takes
+/// longer than processing a small file.
 pub struct Opener {
     cipher: Arc<Cipher>,
     decompressor: Decompressor<'static>,
@@ -33,7 +36,7 @@ impl Opener {
         Ok(Opener { cipher, decompressor: Decompressor::new()?, packed: vec![] })
     }
 
-    /// What was sealed takes the place of `plain`.
+    /// Decodes a sealed blob into `plain`, replacing its contents.
     pub fn open(&mut self, bytes: &[u8], unpacked: Option<NonZeroU32>, plain: &mut Vec<u8>) -> io::Result<()> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a part of the repository is not as it was written");
         let Some(length) = unpacked else { return self.cipher.open_into(bytes, plain).ok_or_else(damaged) };
@@ -45,12 +48,13 @@ impl Opener {
     }
 }
 
+/// Compresses and encrypts blobs.
 pub struct Sealer {
-    /// Its buffer for what is compressed serves both.
+    /// Verifies each sealed blob. Its buffer for compressed data is also used for sealing.
     opener: Opener,
     compressor: Compressor<'static>,
     again: Vec<u8>,
-    /// For what is sealed. Who is done with it may give its memory back there.
+    /// Source of the buffers for sealed blobs. The caller may return them to it.
     spare: Spare,
 }
 
@@ -59,7 +63,7 @@ impl Sealer {
         Ok(Sealer { opener: Opener::new(cipher)?, compressor: Compressor::new(LEVEL)?, again: vec![], spare })
     }
 
-    /// `is_tree`: the format wants directories compressed, whether that saves something or not.
+    /// Seals a blob. With `is_tree` it is always compressed, as the format requires for trees.
     pub fn seal(&mut self, plain: &[u8], is_tree: bool) -> io::Result<Sealed> {
         let length = u32::try_from(plain.len()).map_err(io::Error::other)?;
         let packed = &mut self.opener.packed;

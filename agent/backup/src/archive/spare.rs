@@ -1,11 +1,11 @@
-//! Memory that was used, for the next who needs as much.
+//! A pool of large, reusable byte buffers.
 //!
-//! Parts of files come and go by the thousand. Given back to the allocator, some of their memory would lie about between what lasts, and
-//! the rest be asked of the kernel again each time.
+//! Thousands of chunk buffers are created and dropped. If they went back to the allocator, some would fragment the heap
+//! between long-lived allocations, and the rest would be requested from the kernel again each time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Less than that the allocator has at hand.
+/// Smaller buffers are not pooled, because the allocator serves them cheaply.
 const LEAST: usize = 256 << 10;
 
 #[derive(Clone)]
@@ -15,17 +15,18 @@ pub struct Spare {
 }
 
 impl Spare {
-    /// Pieces beyond `most` bytes are not kept: the few that need them would leave one after the other that large.
+    /// Creates a pool that drops buffers larger than `most` bytes. Otherwise a few large chunks would grow every buffer
+    /// in turn.
     pub fn new(most: usize) -> Self {
         Spare { held: Arc::default(), most }
     }
 
-    /// Memory for so many bytes, with whatever is in it.
+    /// Returns a buffer with a capacity of at least `wanted` bytes. It may hold old contents.
     pub fn take(&self, wanted: usize) -> Vec<u8> {
         let known = if wanted < LEAST { None } else { self.held.lock().unwrap_or_else(PoisonError::into_inner).pop() };
         let mut memory = known.unwrap_or_default();
         if memory.capacity() < wanted {
-            memory.clear(); // it would be carried along
+            memory.clear(); // avoid copying the old contents
             memory.reserve_exact(wanted);
         }
         memory

@@ -1,4 +1,4 @@
-//! A repository as backups see it: what it has, and what comes to it.
+//! A backup's view of a repository: the blobs it already has, and those being added.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use crate::crypt::{Cipher, id_of, sum_of};
 use crate::gate::Gate;
 use crate::storage::{Kind, Storage};
 
-/// Directories that were read or written are kept, up to so many bytes, as they are stored: whoever reads them again may be in a
-/// hurry, and the repository far away.
+/// Size limit of the cache of sealed trees that were read or written. A later pass may be short of time, and the
+/// repository may be remote.
 const HELD_MAX: usize = 32 << 20;
 
 pub struct Store {
@@ -27,22 +27,22 @@ pub struct Store {
     cipher: Arc<Cipher>,
     cancelled: Arc<AtomicBool>,
     config: ConfigFile,
-    /// Says where files are cut. Nobody else knows it.
+    /// Secret seed that determines chunk boundaries.
     pub secret: u64,
-    /// Parts of files that its index names, in order, and those that were added.
+    /// Sorted IDs of the data blobs in the index. `new_blobs` holds those added since.
     parts: Vec<Id>,
     new_parts: BTreeSet<Id>,
-    /// Directories. None: on its way.
+    /// Location of each tree blob. `None` while it is still being written.
     trees: BTreeMap<Id, Option<Place>>,
-    /// What both take.
+    /// Stored bytes of data blobs and of tree blobs.
     stored: [u64; 2],
-    /// What all of it comes to when it is unpacked.
+    /// Total uncompressed size of all blobs.
     pub unique_bytes: u64,
     opener: Opener,
     plain: Vec<u8>,
     held: BTreeMap<Id, Sealed>,
     held_bytes: usize,
-    /// The storage does not answer, which takes minutes to find out. Directories are not asked for again.
+    /// Set once the storage has failed to respond, which takes minutes to detect. No more trees are requested from it.
     is_silent: bool,
 }
 
@@ -105,13 +105,13 @@ impl Store {
         Ok(())
     }
 
-    /// What takes new parts. `is_urgent`: without waiting for the storage, if there is room for them.
+    /// Starts a packer for new blobs. With `is_urgent`, it does not wait for storage while its queue has space.
     pub fn packer(&self, is_urgent: bool) -> Result<Packer, Failure> {
         let sizes = Sizes::new(&self.config, self.stored);
         Packer::start(self.storage.clone(), self.cipher.clone(), self.cancelled.clone(), sizes, is_urgent)
     }
 
-    /// Waits until all that it took is written.
+    /// Waits until `packer` has written all of its blobs.
     pub fn finish(&mut self, packer: Packer) -> Result<Added, Failure> {
         let added = packer.finish()?;
         self.trees.extend(added.trees.iter().map(|(id, place)| (*id, Some(*place))));
@@ -127,15 +127,15 @@ impl Store {
         self.parts.binary_search(part).is_ok() || self.new_parts.contains(part)
     }
 
-    /// From now on it has a part. True: it had not.
+    /// Records a data blob as present. Returns true if it is new.
     pub fn add(&mut self, part: Id) -> bool {
         self.parts.binary_search(&part).is_err() && self.new_parts.insert(part)
     }
 
-    /// Stores a directory, if it is not there.
+    /// Stores a tree unless the repository already has it.
     pub fn put_tree(&mut self, nodes: Vec<Node>, packer: &mut Packer) -> Result<TreeId, Failure> {
         let mut json = serde_json::to_vec(&Tree { nodes }).map_err(|error| Failure::new(FailureKind::Refused, error.to_string()))?;
-        json.push(b'\n'); // as restic has it
+        json.push(b'\n'); // restic does the same
         let sum = sum_of(&json);
         let id = Id::new(sum);
         if let Entry::Vacant(new) = self.trees.entry(id) {
@@ -153,7 +153,7 @@ impl Store {
         }
     }
 
-    /// What is in a directory, ordered by the bytes of the names.
+    /// Loads the nodes of a tree, sorted by name bytes.
     pub fn tree(&mut self, id: &TreeId) -> io::Result<Vec<Node>> {
         let id = **id;
         let sealed = match self.held.remove(&id) {
@@ -176,7 +176,7 @@ impl Store {
             }
         };
         self.opener.open(&sealed.bytes, sealed.unpacked, &mut self.plain)?;
-        // Who keeps the repository cannot write a directory, but may give us another one of it.
+        // The storage host cannot forge a tree, but could return a different tree of the same repository.
         if id_of(&self.plain) != id {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the repository has another directory where one should be"));
         }

@@ -1,4 +1,4 @@
-//! How often sources are read for one snapshot, and what stands still meanwhile.
+//! Decides how many passes over the sources a snapshot takes, and freezes the workload for the last one.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -13,19 +13,20 @@ use crate::freeze::{self, FreezeError, Frozen, Helper};
 use crate::source::Top;
 use crate::worker::thaw_helper;
 
-/// Most passes while a workload goes on.
+/// Maximum number of passes while the workload is running.
 const PASSES_MAX: u32 = 3;
-/// What changes while such a pass takes longer is for another one, and not for the time in which a workload stands still.
+/// A pass that takes this long is followed by another, so that the changes made during it are not read while the
+/// workload is frozen.
 const LONG: Duration = Duration::from_secs(1);
-/// Clocks of file systems tick this coarsely.
+/// Granularity of file system timestamps.
 const TICK: Duration = Duration::from_millis(20);
 
-/// What a snapshot is made of.
+/// Accumulated result of the passes for one snapshot.
 pub struct Taken {
     pub pass: Pass,
-    /// When the last pass began.
+    /// Start time of the last pass.
     pub at: Zoned,
-    /// What was new, and what it takes.
+    /// Size of the new data. `stored_bytes` is its size in the repository.
     pub bytes: u64,
     pub stored_bytes: u64,
     pub frozen: Option<Span>,
@@ -42,7 +43,7 @@ impl Taken {
         Ok(())
     }
 
-    /// Reads what is not as it was in `before`.
+    /// Runs a pass that reads the changes since the tree `before`.
     fn read(&mut self, archive: &mut Archive, before: Option<TreeId>) -> Result<(), Failure> {
         let mut packer = archive.store.packer(false)?;
         self.at = Zoned::now();
@@ -50,7 +51,7 @@ impl Taken {
         self.add(pass, &archive.store.finish(packer)?)
     }
 
-    /// The same, while a workload stands still. What takes long and can wait is done after that, or was done before.
+    /// Runs a pass while the workload is frozen. Slow work that can be moved happens before or after the freeze.
     fn read_frozen(&mut self, archive: &mut Archive, start: impl FnOnce() -> Result<Frozen, FreezeError>) -> Result<(), Failure> {
         let mut packer = archive.store.packer(true)?;
         let frozen = start().map_err(cannot_stop)?;
@@ -68,7 +69,8 @@ fn cannot_stop(error: FreezeError) -> Failure {
     Failure::new(FailureKind::Refused, error.to_string())
 }
 
-/// Passes until one has met nothing that changed under it; the last one while the workload stands still, if it may.
+/// Runs passes until no file changes while it is read. The last pass runs with the workload frozen, if the request
+/// allows that.
 pub fn take(order: &Backup, archive: &mut Archive, before: Option<TreeId>) -> Result<Taken, Failure> {
     let mut taken = Taken { pass: Pass::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
     let mut began = Instant::now();
@@ -84,7 +86,7 @@ pub fn take(order: &Backup, archive: &mut Archive, before: Option<TreeId>) -> Re
             let before = Some(taken.pass.tree);
             taken.read(archive, before)?;
         }
-        // Others may run than when it began, or nobody.
+        // The set of running replicas may have changed since the backup began, or be empty.
         let now = freeze::renewed(freeze).map_err(|error| cannot_stop(error.into()))?;
         running = Some(now).filter(|now| now.switches.iter().any(|switch| !switch.reached.is_empty()));
     }
@@ -92,7 +94,7 @@ pub fn take(order: &Backup, archive: &mut Archive, before: Option<TreeId>) -> Re
         let helper = Helper::start(&freeze, thaw_helper()).map_err(|error| cannot_stop(error.into()))?;
         taken.read_frozen(archive, || Frozen::start(&freeze, helper))?;
     } else {
-        // Whoever was to stand still may have ended just now, and written until then.
+        // The replicas to freeze may have just exited, and written until then, so run at least one more pass.
         let mut is_due = order.freeze.is_some();
         for _ in 1..PASSES_MAX {
             if taken.pass.left_out.changed.count == 0 && !mem::take(&mut is_due) {
@@ -105,7 +107,8 @@ pub fn take(order: &Backup, archive: &mut Archive, before: Option<TreeId>) -> Re
     mem::take(&mut taken.pass.left_out.changed).failure("changed at each reading").map_or(Ok(taken), Err)
 }
 
-/// Writes out what is dirty, so that later changes show in the times of files; when that was, on the coarsest clock.
+/// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
+/// timestamp granularity.
 pub fn settle(sources: &[Source]) -> Result<Timestamp, Failure> {
     let now = Timestamp::now();
     for source in sources {
@@ -135,10 +138,10 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "content").unwrap();
         let locks = repository.join("locks");
-        // Another host takes this one for dead, and may go on to remove data.
+        // Another host considers the lock stale, and may go on to remove data.
         let storage = watched(&repository, move |kind| {
             for lock in fs::read_dir(&locks).unwrap().filter(|_| kind == Kind::Pack) {
-                let _ = fs::remove_file(lock.unwrap().path()); // another writer may have done it
+                let _ = fs::remove_file(lock.unwrap().path()); // another writer may have removed it
             }
         });
         let failed = back_up(data, &repository, storage, None).unwrap_err();
@@ -161,7 +164,7 @@ mod tests {
             assert!(!stopped.exists(), "the last pass found something new");
             if is_first.swap(false, Ordering::Relaxed) {
                 fs::write(&changing, "after").unwrap();
-                std::thread::sleep(LONG); // it is slow
+                std::thread::sleep(LONG); // simulate slow storage
             }
         });
         let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };

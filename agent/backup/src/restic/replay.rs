@@ -1,4 +1,4 @@
-//! Restored databases that go on from their backup by their log.
+//! Point-in-time recovery: rolls a restored database forward with its WAL.
 
 use optimus_common::backup::{Failure, FailureKind, Reached, Replay, Restore};
 use optimus_common::time::Timestamp;
@@ -11,16 +11,16 @@ use crate::sqlite;
 use crate::wal::recovery::{self, CONTROL, DEPTH_MAX, VERSION};
 use crate::wal::{Log, open_for};
 
-/// What a snapshot holds that a log can continue.
+/// The kind of database found in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
-    /// The number of the database.
+    /// Holds the PostgreSQL system identifier.
     Postgres(u64),
     Sqlite,
 }
 
 impl Restic {
-    /// Has the database that was restored go on, or only says how far it would come.
+    /// Prepares the restored database for WAL replay. A dry run only reports how far the replay would get.
     pub(super) fn replay<S: IndexedFull>(
         &self,
         repository: &Repository<S>,
@@ -30,7 +30,7 @@ impl Restic {
     ) -> Result<Reached, Failure> {
         let failed = |error| Failure::new(FailureKind::Incomplete, format!("the database cannot go on by its log: {error}"));
         let (of, until): (Timestamp, Timestamp) = (time(&snapshot.time), replay.until);
-        // Who asks for no later moment gets the backup, whether its databases are known by their names or not.
+        // If the target time is not after the backup, restore the backup even if no database is recognized by name.
         let found = database_in(repository, snapshot.tree)?.or((until <= of).then_some(Found::Sqlite));
         let Some(found) = found else {
             return Err(Failure::new(

@@ -1,6 +1,7 @@
-//! The key of the logs that continue the backups of a repository: a file in a snapshot of its own.
+//! The key that decrypts a repository's WAL files, stored as a file in a snapshot of its own.
 //!
-//! So it opens with the repository, also by hand: `restic dump --tag wal-key latest /wal-key/key.txt`.
+//! Anyone who can open the repository can read it, including by hand: `restic dump --tag wal-key latest
+//! /wal-key/key.txt`.
 
 use age::secrecy::ExposeSecret as _;
 use optimus_common::backup::{Failure, FailureKind};
@@ -20,7 +21,7 @@ pub(super) fn is_key(snapshot: &SnapshotFile) -> bool {
 }
 
 impl Restic {
-    /// What opens the logs; made if there is none and `make` says so. `known`: all snapshots.
+    /// Loads the WAL key, creating it if there is none and `make` is set. `known` lists all snapshots.
     pub(super) fn wal_key(&self, known: &[SnapshotFile], make: bool) -> Result<Key, Failure> {
         let damaged = || Failure::new(FailureKind::Damaged, "the key of the log in the repository is damaged");
         let mut keys: Vec<&SnapshotFile> = known.iter().filter(|snapshot| is_key(snapshot)).collect();
@@ -52,7 +53,7 @@ impl Restic {
         let (key, mut store) = (Key::generate(), self.store(&self.gate())?);
         let mut packer = store.packer(false)?;
         let text = key.text().expose_secret().as_bytes().to_vec();
-        // The modes are Go's.
+        // File modes use Go's encoding.
         let about = |mode, size| Metadata { mode: Some(mode), size, ..Metadata::default() };
         let mut file = Node::new_node(KEY_FILE.as_ref(), NodeType::File, about(0o600, text.len() as u64));
         let sum = sum_of(&text);

@@ -1,8 +1,9 @@
-//! Follows databases while they are used, and keeps what changes in them.
+//! Follows SQLite databases while they are in use and archives their changes.
 //!
-//! Nobody is asked or held up: their logs are read as SQLite writes them, many times a second. A log that has begun anew since the
-//! last look still has most of the one before it behind what is new. SQLite counts transactions, and so do we: if fewer were read,
-//! some are lost. Then what is kept begins anew as well, and the next backup goes on from there.
+//! The application is never contacted or blocked: its WAL is polled many times a second as SQLite writes it. If the WAL
+//! has restarted since the last poll, most of the old frames are still there behind the new ones. SQLite counts
+//! transactions and so does the follower, so reading fewer means that some were lost. The archive then starts a new
+//! chain, which the next backup can use.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,42 +27,44 @@ use crate::source::Top;
 use crate::storage::{LogFile, logs};
 use crate::wal::{KEEP_EVERY, recipient, seal};
 
-/// A log mostly begins anew after a thousand pages. Where there was something new there soon is more.
+/// Poll interval. A WAL usually restarts after 1,000 pages. The shorter interval applies after a change, when more are
+/// likely.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const LOOK_SOON: Duration = Duration::from_millis(10);
-/// A file is written anew with what follows until it is of so long a time, or has so many bytes of pages: so few are left in the end.
+/// Each archived file also repeats the previous file's changes, until it spans this long or has `MERGE_BYTES_MAX` bytes
+/// of pages. Few files remain after cleanup.
 const JOINED_FOR: Span = Span::secs(20);
 const JOINED_MAX: usize = 1 << 20;
-/// Pause before keeping what changed is tried again.
+/// Delay before archiving is retried.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// New databases are looked for so often; in a large volume, where that takes long, not more than a hundredth of the time.
+/// Interval between searches for new databases. In a large volume, searching is limited to 1% of the time.
 const SEARCH_EVERY: Duration = Duration::from_secs(10);
 const SEARCH_PAUSE: u32 = 100;
-/// Bytes of pages that wait to be kept, of all databases together. A worker has a gigabyte.
+/// Limit on the bytes of pages waiting to be archived, across all databases. A worker has 1 GB.
 const HELD_MAX: usize = 256 << 20;
-/// Most databases of a workload.
+/// Maximum number of databases per workload.
 const DATABASES_MAX: usize = 200;
-/// So long somebody may be writing the index. A copy may stand still for ten seconds in the middle of it.
+/// How long the WAL index may stay inconsistent. A replica may be frozen for ten seconds in the middle of writing it.
 const ODD_MAX: Duration = Duration::from_secs(60);
 
-/// When a file was last written to, in nanoseconds since 1970.
+/// A file's modification time in nanoseconds since the Unix epoch.
 type Written = i64;
 
 fn nanoseconds(seconds: i64, more: i64) -> Written {
     seconds.saturating_mul(1_000_000_000).saturating_add(more)
 }
 
-/// A place in the changes of a database.
+/// A position in a database's stream of changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct At {
     place: Place,
-    /// Those up to there, as SQLite counts them.
+    /// Number of transactions up to this position, as SQLite counts them.
     transactions: u32,
-    /// The log has begun anew since the two were compared.
+    /// Whether the WAL has restarted since this count was last compared with SQLite's.
     began: bool,
 }
 
-/// How far a database was followed, for whoever goes on.
+/// Persisted progress of one database, from which the next follower resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Left {
     Closed(Written),
@@ -73,30 +76,30 @@ struct Open {
     index: File,
     log: File,
     at: At,
-    /// Since when it does not fit its index.
+    /// Since when the WAL has been inconsistent with its index.
     odd: Option<Instant>,
 }
 
 enum State {
-    /// It is followed from the next look on.
+    /// Following starts at the next poll.
     New,
-    /// Nobody has used it since it was last written to.
+    /// The database has not been opened since this modification time.
     Closed(Written),
     Open(Open),
 }
 
-/// How far a look came.
+/// Outcome of one poll.
 enum Seen {
     All,
-    /// The rest once these pages are kept.
+    /// The rest is read once the buffered pages are archived.
     Part,
-    /// Somebody is writing just now.
+    /// A write is in progress.
     Odd,
     Lost,
 }
 
 impl Open {
-    /// At the end of what there is. None: somebody is writing just now.
+    /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
     fn at_end(index: File, log: File) -> io::Result<Option<Self>> {
         let Some(seen) = Index::read(&index)? else { return Ok(None) };
         let place = Place::end(&log, &seen)?;
@@ -126,7 +129,7 @@ impl Open {
         if *began && *transactions != index.transactions {
             return Ok(Seen::Lost);
         }
-        // An index that was made anew after a crash counts from the beginning.
+        // An index that was rebuilt after a crash counts from zero.
         (*transactions, *began, self.odd) = (index.transactions, false, None);
         Ok(Seen::All)
     }
@@ -137,20 +140,20 @@ impl Open {
 }
 
 struct Database {
-    /// Its path, with the volume: `data/shop.db`.
+    /// Path including the volume name, such as `data/shop.db`.
     name: String,
     top: Arc<Top>,
     path: PathBuf,
     state: State,
-    /// What has changed since then, which may be before `kept`.
+    /// Pages changed since `since`, which may be earlier than `archived_until`.
     pages: Pages,
     since: Timestamp,
     kept: Timestamp,
-    /// Nothing from before `kept` is known, which is not told in the log yet.
+    /// Changes before `archived_until` are unknown, and the marker for that has not been archived yet.
     is_new: bool,
-    /// How far it was followed when all until then was kept.
+    /// Progress at the last moment when everything read had been archived.
     left: Option<(Timestamp, Left)>,
-    /// The last look has found something.
+    /// Whether the last poll found changes.
     is_busy: bool,
     problem: Option<String>,
 }
@@ -161,19 +164,21 @@ fn written(top: &Top, path: &Path) -> io::Result<Written> {
 }
 
 impl Database {
-    /// `left`: how far it was followed before, and until when that is kept. `newest`: the end of what is in the log.
+    /// `left` is the previous follower's progress and the time up to which it had archived. `newest` is the end of the
+    /// archive.
     fn new(name: String, top: Arc<Top>, path: PathBuf, left: Option<(Timestamp, Left)>, newest: Timestamp) -> io::Result<Self> {
         let file = |ending| open(&top, &beside(&path, ending), OFlags::RDONLY);
         let (kept, state) = match left.clone() {
             Some((kept, Left::Closed(written))) => (kept, State::Closed(written)),
-            // The very first log has no salts: it cannot be told from that of another time.
+            // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
             Some((kept, Left::Open(at))) if at.place.salts != Salts::default() => match (file(INDEX)?, file(LOG)?) {
                 (Some(index), Some(log)) => (kept, State::Open(Open { index, log, at, odd: None })),
                 _ => (newest, State::New),
             },
             _ => (newest, State::New),
         };
-        // Whoever was killed may have kept more than he noted. What comes now is of later, whatever the clock says.
+        // A killed follower may have archived more than it recorded. New changes must be dated later, whatever the
+        // clock says.
         let (since, kept, pages) = (kept, kept.max(newest), Pages::default());
         Ok(Database { name, top, path, state, pages, since, kept, is_new: false, left, is_busy: false, problem: None })
     }
@@ -188,7 +193,7 @@ impl Database {
             let is_same = written(&self.top, &self.path)? == before;
             match (self.file(INDEX)?, self.file(LOG)?) {
                 (Some(index), Some(log)) if is_same => {
-                    // Who opened it has made both: all that is in them is new.
+                    // Both files were created when the database was opened, so all their contents are new.
                     let at = At { place: Place::beginning(Salts::default()), transactions: 0, began: true };
                     self.state = State::Open(Open { index, log, at, odd: None });
                 }
@@ -200,14 +205,14 @@ impl Database {
             }
         }
         if let State::Open(open) = &mut self.state {
-            // Asked before it is read: what was left is not written to any more.
+            // Check before reading: files that were already removed get no more writes.
             let index = self.top.open(&beside(&self.path, INDEX), OFlags::PATH).and_then(|file| file.metadata());
             let (meta, is_left) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
             let is_left = is_left || index?.ino() != meta.ino();
             let (before, seen) = (open.at.transactions, open.look(&mut self.pages));
             self.is_busy = open.at.transactions != before;
             match seen {
-                // Who closes a database last has it take in the log, and then removes that.
+                // The last connection to close checkpoints the WAL and then removes it.
                 Ok(Seen::All) if is_left => {
                     let (removed, written) = (open.log.metadata()?, written(&self.top, &self.path)?);
                     let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
@@ -225,7 +230,7 @@ impl Database {
         if matches!(self.state, State::New) { self.begin() } else { Ok(()) }
     }
 
-    /// Follows it from now on, if nobody is writing just now.
+    /// Starts following from the current position, unless a write is in progress.
     fn begin(&mut self) -> io::Result<()> {
         let state = match (self.file(INDEX)?, self.file(LOG)?) {
             (Some(index), Some(log)) => Open::at_end(index, log)?.map(State::Open),
@@ -239,15 +244,15 @@ impl Database {
         Ok(())
     }
 
-    /// Nothing from before `at` is kept.
+    /// Starts a new chain at `at`, discarding earlier changes.
     fn forget(&mut self, at: Timestamp) {
         (self.pages, self.left, self.is_new) = (Pages::default(), None, true);
-        // Not where something else ends: it would seem to go on from there.
+        // Do not start where an earlier file ends, or the new chain would appear to continue it.
         self.kept = at.max(self.kept + Span(1));
         self.since = self.kept;
     }
 
-    /// Puts away what has changed until `at`. Without somebody to seal it for there is no backup that it would continue.
+    /// Archives the changes up to `at`. Without a recipient there is no backup to continue, so they are discarded.
     fn keep(&mut self, log: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
         if matches!(self.state, State::New) {
             return Ok(());
@@ -283,7 +288,7 @@ impl Database {
     }
 }
 
-/// The end of what is kept of a database.
+/// Returns the end time of a database's archived changes.
 fn newest(log: &Path, name: &str) -> Timestamp {
     let files = fs::read_dir(log.join(system(name).to_string())).into_iter().flatten().flatten();
     let until = |file: fs::DirEntry| Some(Stretch::of(file.file_name().to_str()?.strip_suffix(SEALED)?)?.until);
@@ -293,15 +298,15 @@ fn newest(log: &Path, name: &str) -> Timestamp {
 struct Follower<'a> {
     order: &'a Watching,
     databases: BTreeMap<String, Database>,
-    /// Databases that write no log: when they were last written to, and since when they have been changed all the same.
+    /// Databases that are not in WAL mode: their first known modification time, and when a change was first noticed.
     unlogged: BTreeMap<String, (Written, Option<Timestamp>)>,
-    /// What an earlier one has left.
+    /// Progress saved by the previous follower.
     left: BTreeMap<String, (Timestamp, Left)>,
-    /// The same of this one, as it was last written.
+    /// This follower's progress file, as last written.
     noted: Vec<u8>,
-    /// Which start of this machine it is.
+    /// The kernel's boot ID.
     boot: String,
-    /// Why not all databases are found.
+    /// Error of the last search for databases.
     problem: Option<String>,
 }
 
@@ -311,7 +316,7 @@ impl Follower<'_> {
         let (order, mut looked) = (self.order, Instant::now());
         for volume in &order.volumes {
             let top = Arc::new(Top::new(&volume.path)?);
-            // Logs are written over meanwhile.
+            // Keep polling during the search, or the WALs would be overwritten.
             let mut look = || {
                 if looked.elapsed() >= LOOK_EVERY {
                     self.look();
@@ -351,13 +356,13 @@ impl Follower<'_> {
         let mut held = self.held();
         self.databases.retain(|_, database| {
             if held >= HELD_MAX {
-                return true; // it waits until those are kept
+                return true; // wait until the buffered pages are archived
             }
             held -= database.pages.bytes();
             let looked = database.look();
             held += database.pages.bytes();
             match looked {
-                Err(error) if is_missing(&error) => false, // deleted; a new one is found
+                Err(error) if is_missing(&error) => false, // deleted; a later search finds a new one
                 Err(error) => {
                     database.problem = Some(error.to_string());
                     true
@@ -367,9 +372,9 @@ impl Follower<'_> {
         });
     }
 
-    /// True: all of it is kept.
+    /// Archives the changes of all databases. Returns true if all succeeded.
     fn keep(&mut self) -> bool {
-        // All that was read is from before this.
+        // Everything read so far is older than this time.
         let at = now();
         let recipient = recipient(&self.order.log);
         for database in self.databases.values_mut() {
@@ -380,7 +385,8 @@ impl Follower<'_> {
             database.problem = kept.err().map(|why| format!("they cannot be kept in {}: {why}", self.order.log.display()));
         }
         let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.left.as_ref()?))).collect();
-        // Without it the log would begin anew next time. Where nothing changes it is left alone, so that nobody looks for what is new.
+        // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
+        // that the shipper does not look for new files.
         if let Ok(text) = serde_json::to_vec(&(&self.boot, &left))
             && !left.is_empty()
             && text != self.noted
@@ -393,7 +399,7 @@ impl Follower<'_> {
         self.databases.values().all(|database| database.problem.is_none())
     }
 
-    /// What else could be lost, for the longest time.
+    /// Returns the oldest condition that puts changes at risk.
     fn unsaved(&self) -> Option<Unsaved> {
         let failed = self.databases.values().filter_map(|database| {
             let why = format!("the changes of {}: {}", database.name, database.problem.as_ref()?);
@@ -408,12 +414,14 @@ impl Follower<'_> {
     }
 }
 
-/// Follows the databases of a workload until it is `over`. Says what could be lost once something could, and when that is over.
+/// Follows a workload's databases until `stop` is set. Calls `report` when changes become at risk, and again when that
+/// ends.
 pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut dyn FnMut(Option<&Unsaved>)) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let left = fs::read(order.log.join(FOLLOWED)).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let (before, mut left): (String, BTreeMap<String, (Timestamp, Left)>) = left.unwrap_or_default();
-    // A power cut may take changes from a database that are in its log here already: that must not go on as if they were in both.
+    // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
+    // database must therefore not continue.
     left.retain(|_, (_, left)| before == boot || matches!(left, Left::Closed(_)));
     let mut follower = Follower { order, databases: BTreeMap::new(), unlogged: BTreeMap::new(), left, noted: vec![], boot, problem: None };
     let (mut search_at, mut keep_at, mut said) = (clock.now(), clock.now(), false);
@@ -459,7 +467,7 @@ mod tests {
 
     const NAME: &str = "data/shop.db";
 
-    /// One that stays open.
+    /// A `sqlite3` session that stays open.
     struct Connection {
         sqlite: Child,
         input: ChildStdin,
@@ -484,14 +492,14 @@ mod tests {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Each takes a page.
+    /// SQL that inserts `count` rows of one page each.
     fn rows(count: u32) -> String {
         format!(
             "with recursive i(n) as (select 1 union all select n + 1 from i where n < {count}) insert into t (b) select randomblob(3000) from i"
         )
     }
 
-    /// A database that is followed step by step, and backups of it.
+    /// A database that is followed step by step, and its backups.
     struct World {
         dir: tempfile::TempDir,
         log: PathBuf,
@@ -531,7 +539,7 @@ mod tests {
             (world, connection)
         }
 
-        /// Until when all is kept.
+        /// Polls and archives once. Returns the time up to which changes are archived.
         fn step(&mut self) -> Timestamp {
             self.followed.look().unwrap();
             self.followed.keep(&self.log, Some(&self.key.recipient()), now()).unwrap();
@@ -577,7 +585,7 @@ mod tests {
         let base = world.back_up("base");
         let mut seen = vec![(base.at, world.content())];
         let mut see = |world: &mut World| seen.push((world.step(), world.content()));
-        // Taken in by the database, and partly written over, before anybody has read it.
+        // Checkpointed and partly overwritten before the follower reads it.
         connection.run(&rows(300));
         connection.run("pragma wal_checkpoint(passive); insert into t (b) values ('anew')");
         see(&mut world);
@@ -588,7 +596,7 @@ mod tests {
         see(&mut world);
         connection.close();
         see(&mut world);
-        // Somebody else uses it, and another one follows it.
+        // A new connection and a new follower.
         let mut connection = connect(world.dir.path());
         world.followed = follow(world.dir.path(), world.followed.left.take());
         connection.run("update t set b = 'other' where n = 1");
@@ -603,7 +611,7 @@ mod tests {
             assert_eq!(reached.missing, None);
         }
 
-        // Without us: SQLite takes each file as a log of its own.
+        // Manual restore: SQLite accepts each archived file as its WAL.
         let database = base.dir.join(NAME);
         sqlite(&database, "pragma wal_checkpoint(truncate)");
         let log = Log::read(&world.log, None).unwrap();
@@ -630,7 +638,7 @@ mod tests {
         let count = || Log::read(&log, None).unwrap().files(system(NAME)).len();
         let (over, mut changed, mut kept) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
         let clock = Waited::new(|now| match changed {
-            // Right after something was kept: the longest time until it is again.
+            // Just after archiving, the wait until the next time is longest.
             Some((at, before)) if count() > before => {
                 kept.push(now - at);
                 changed = None;
@@ -661,7 +669,7 @@ mod tests {
         world.followed.look().unwrap();
         let ahead = now() + Span::secs(3600);
         world.followed.keep(&world.log, Some(&world.key.recipient()), ahead).unwrap();
-        // It was killed before it had noted that.
+        // The follower was killed before it saved its progress.
         world.followed = follow(world.dir.path(), noted);
         connection.run("update t set b = 'second' where b = 'first'");
         world.step();
@@ -712,7 +720,7 @@ mod tests {
         let until = world.step();
         let (reached, restored) = world.restored(&base, until);
         assert!(restored == world.content() && reached.missing.is_none(), "{reached:?}");
-        // Changed while nobody looked, by one who left nothing behind.
+        // Changed between polls by a connection that left no WAL behind.
         connection.close();
         world.step();
         sqlite(&world.dir.path().join(NAME), "delete from t where n % 5 = 0");

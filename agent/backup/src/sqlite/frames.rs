@@ -1,9 +1,9 @@
-//! The log that SQLite writes beside a database, `NAME-wal`, and what its users share to find their way in it, `NAME-shm`.
+//! Parser for SQLite's WAL (`NAME-wal`) and its shared WAL index (`NAME-shm`).
 //!
-//! A log is a head and frames, each with a page of the database; the last frame of a transaction says how large the database is
-//! after it. What belongs to a log has its salts and the right sum over all before it. Once all of it is in the database the
-//! log begins anew, with other salts, over what was there: so a frame is a part of it, or left from before. The form is that of
-//! SQLite 3.7 and later (`wal.c`).
+//! A WAL is a header followed by frames, each holding one database page. The last frame of a transaction records the
+//! database's size after it. A valid frame has the WAL's salts and the correct cumulative checksum. Once the WAL is
+//! fully checkpointed, it restarts with new salts and overwrites the old frames, so a frame is either current or left
+//! over. This is the format of SQLite 3.7 and later (`wal.c`).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,18 +16,18 @@ const HEAD: usize = 32;
 const FRAME: usize = 24;
 const MAGIC: u32 = 0x377f_0682;
 const VERSION: u32 = 3_007_000;
-/// Read at once.
+/// Bytes read at a time.
 const BLOCK: usize = 1 << 20;
-/// So many bytes of pages are put away before more are read.
+/// Once this many bytes of pages are buffered, they are archived before more are read.
 const MANY: usize = 16 << 20;
-/// Largest transaction that is held in memory.
+/// Size of the largest transaction that is buffered in memory.
 const TRANSACTION_MAX: usize = 64 << 20;
-/// A log does not begin anew more often between two looks.
+/// Maximum number of WAL restarts between two polls.
 const BEGUN_MAX: u32 = 1000;
 
 pub type Salts = [u8; 8];
 
-/// Bytes at any place: of a file, or of what was read of one.
+/// Positional reads from a file or an in-memory copy of one.
 pub trait Source {
     fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize>;
 }
@@ -47,7 +47,7 @@ impl Source for Vec<u8> {
     }
 }
 
-/// Reads until `into` is full or there is no more.
+/// Reads until `into` is full or the input ends.
 fn fill(from: &dyn Source, into: &mut [u8], at: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < into.len() {
@@ -65,7 +65,7 @@ fn number(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// The running sum of a log.
+/// The cumulative checksum of a WAL.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Sum(u32, u32);
 
@@ -74,7 +74,7 @@ impl Sum {
         Sum(number(bytes, at), number(bytes, at + 4))
     }
 
-    /// `bytes`: a multiple of 8.
+    /// Extends the checksum over `bytes`, whose length must be a multiple of 8.
     fn over(self, bytes: &[u8], big_endian: bool) -> Sum {
         let word = |bytes: &[u8]| {
             let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
@@ -91,7 +91,6 @@ impl Sum {
     }
 }
 
-/// The head of a log.
 struct Head {
     salts: Salts,
     page: u32,
@@ -100,7 +99,7 @@ struct Head {
 }
 
 impl Head {
-    /// None: there is none, or not all of it yet.
+    /// Returns `None` if the header is missing, incomplete or invalid.
     fn read(log: &dyn Source) -> io::Result<Option<Head>> {
         let mut head = [0; HEAD];
         if fill(log, &mut head, 0)? < HEAD {
@@ -121,10 +120,10 @@ fn salts(bytes: &[u8], at: usize) -> Salts {
     salts
 }
 
-/// What is known of a log to those who use it: how many frames of it count.
+/// Header of the WAL index, which records how many frames are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Index {
-    /// Transactions since it was made, also those in logs of before.
+    /// Transactions since the index was created, including those before WAL restarts.
     pub transactions: u32,
     pub frames: u32,
     pub salts: Salts,
@@ -132,14 +131,14 @@ pub struct Index {
 }
 
 impl Index {
-    /// None: somebody is writing it.
+    /// Returns `None` if the index is being written.
     pub fn read(shared: &dyn Source) -> io::Result<Option<Index>> {
         let mut twice = [0; 96];
         if fill(shared, &mut twice, 0)? < twice.len() {
             return Ok(None);
         }
         let (index, again) = twice.split_at(48);
-        // In the order of this machine.
+        // The index uses native byte order.
         let word = |at: usize| u32::from_ne_bytes([index[at], index[at + 1], index[at + 2], index[at + 3]]);
         let is_good = index == again && word(0) == VERSION && index[12] == 1;
         let (transactions, frames, sum, salts) = (word(8), word(16), Sum(word(24), word(28)), salts(index, 32));
@@ -147,7 +146,7 @@ impl Index {
     }
 }
 
-/// How far a log was read.
+/// A read position in a WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     pub salts: Salts,
@@ -162,7 +161,7 @@ impl Place {
         Place { salts, frames: 0, sum: Sum::default(), page: 0, big_endian: false }
     }
 
-    /// The end of a log, as its index knows it. None: they do not fit each other, at the moment.
+    /// Returns the end of the WAL according to its index, or `None` if the two are currently inconsistent.
     pub fn end(log: &dyn Source, index: &Index) -> io::Result<Option<Self>> {
         let Index { frames, salts, sum, .. } = *index;
         if frames == 0 {
@@ -172,16 +171,15 @@ impl Place {
         Ok(head.map(|Head { page, big_endian, .. }| Place { salts, frames, sum, page, big_endian }))
     }
 
-    /// Whether a log with these salts may have come after this one. Those of the very first log come from nowhere.
+    /// Whether a WAL with `salts` can be a successor of this one. The very first WAL's salts are arbitrary.
     pub fn is_before(&self, salts: &Salts) -> bool {
         self.salts == Salts::default() || (1..=BEGUN_MAX).contains(&number(salts, 0).wrapping_sub(number(&self.salts, 0)))
     }
 
-    /// Takes the transactions that follow, whole ones only, as far as frame `until`; gives their number. It ends early when the
-    /// pages have become many.
+    /// Reads complete transactions up to frame `until` and returns their number. Stops early once `pages` is full.
     ///
     /// # Errors
-    /// When the log cannot be read, or a transaction is larger than memory should be.
+    /// Fails if the WAL cannot be read or a transaction exceeds the memory limit.
     pub fn read_on(&mut self, log: &dyn Source, until: u32, pages: &mut Pages) -> io::Result<u32> {
         if until <= self.frames {
             return Ok(0);
@@ -224,15 +222,15 @@ impl Place {
     }
 }
 
-/// Pages of a database as they were after the last of some transactions.
+/// The latest version of each page changed by a series of transactions.
 #[derive(Debug, Default)]
 pub struct Pages {
-    /// Bytes of each.
+    /// Page size in bytes.
     page: u32,
-    /// How many the database has.
+    /// Database size in pages.
     database: u32,
     content: BTreeMap<u32, Vec<u8>>,
-    /// Some came since they were last kept.
+    /// Whether pages were added since they were last archived.
     pub are_new: bool,
 }
 
@@ -251,7 +249,7 @@ impl Pages {
         self.bytes() >= MANY
     }
 
-    /// A log of its own, with one transaction: SQLite takes it as its own.
+    /// Encodes the pages as a valid SQLite WAL with one transaction.
     pub fn log(&self) -> Vec<u8> {
         let salts = Salts::default();
         let mut log = Vec::with_capacity(HEAD + self.content.len() * (FRAME + self.page as usize));
@@ -274,16 +272,16 @@ impl Pages {
     }
 }
 
-/// Has a database take in the whole transactions of a log, of whatever size; how many those were.
+/// Applies a WAL's complete transactions, of any size, to a database. Returns their number.
 ///
 /// # Errors
-/// When one of the two cannot be read or written.
+/// Fails if the WAL cannot be read or the database cannot be written.
 pub fn take_in(database: &File, log: &dyn Source) -> io::Result<u32> {
     let Some(Head { salts: own, page, big_endian, mut sum }) = Head::read(log)? else { return Ok(0) };
     let size = u64::from(page);
     let place = |frame: u32| HEAD as u64 + u64::from(frame) * (FRAME as u64 + size);
     let mut frame = vec![0; FRAME + page as usize];
-    // First to where the last one ends: nothing of what follows may get into the database.
+    // First find the end of the last transaction. Later frames must not reach the database.
     let (mut frames, mut end, mut pages, mut count) = (0, 0, 0, 0);
     while fill(log, &mut frame, place(frames))? == frame.len() {
         let (head, content) = frame.split_at(FRAME);
@@ -299,7 +297,7 @@ pub fn take_in(database: &File, log: &dyn Source) -> io::Result<u32> {
     for n in 0..end {
         fill(log, &mut frame, place(n))?;
         let (head, content) = frame.split_at(FRAME);
-        database.write_all_at(content, u64::from(number(head, 0) - 1) * size)?; // there is no page 0
+        database.write_all_at(content, u64::from(number(head, 0) - 1) * size)?; // page numbers start at 1
     }
     if end > 0 {
         database.set_len(u64::from(pages) * size)?;
@@ -329,7 +327,7 @@ mod tests {
             (count, place.frames, pages.content)
         };
         assert_eq!(read(&log), (1, 3, written.content.clone()));
-        // No part of a transaction counts, whatever is missing of it.
+        // An incomplete or damaged transaction is ignored entirely.
         for wrong in [HEAD + 8, HEAD + 100, log.len() - 1] {
             let mut damaged = log.clone();
             damaged[wrong] ^= 1;

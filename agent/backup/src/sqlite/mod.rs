@@ -1,7 +1,7 @@
-//! SQLite databases between two backups: what changes in them is kept, and put back after a restore.
+//! Continuous backup of SQLite databases: archives their changes between backups and replays them after a restore.
 //!
-//! Each file of their log ([`optimus_common::wal::Stretch`]) opens to a log of SQLite's own with one transaction, so that anybody can
-//! put it beside the database under its name and let `sqlite3` do the rest.
+//! Each archived file ([`optimus_common::wal::Stretch`]) decrypts to a valid SQLite WAL with one transaction. To
+//! restore by hand, put it beside the database as `NAME-wal` and let `sqlite3` apply it.
 
 pub mod follow;
 pub mod frames;
@@ -18,15 +18,15 @@ use sha2::{Digest as _, Sha256};
 use crate::source::{Top, by_number};
 use frames::Source;
 
-/// What the names of a database's log and of its index end with.
+/// File name suffixes of a database's WAL and WAL index.
 const LOG: &str = "-wal";
 const INDEX: &str = "-shm";
-/// What names of databases mostly end with.
+/// Common file extensions of databases.
 const ENDINGS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
-/// How deep in a volume databases may be.
+/// Maximum depth at which databases are found in a volume.
 pub const DEPTH_MAX: usize = 4;
 
-/// The name of the database that a file is, or is the log of; as far as its own name tells.
+/// Returns the database name if `name` looks like a database or its WAL.
 pub fn database_of(name: &str) -> Option<&str> {
     name.strip_suffix(LOG).or_else(|| ENDINGS.iter().any(|ending| name.ends_with(ending)).then_some(name))
 }
@@ -35,7 +35,7 @@ fn is_missing(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
 }
 
-/// A file, if there is one.
+/// Opens a regular file. Returns `None` if there is none at `path`.
 fn open(top: &Top, path: &Path, flags: OFlags) -> io::Result<Option<File>> {
     match top.open(path, flags | OFlags::NONBLOCK) {
         Ok(file) => Ok(file.metadata()?.is_file().then_some(file)),
@@ -44,14 +44,15 @@ fn open(top: &Top, path: &Path, flags: OFlags) -> io::Result<Option<File>> {
     }
 }
 
-/// The path of what is beside a database.
+/// Appends a suffix to a database's path.
 fn beside(database: &Path, ending: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
     path.push(ending);
     path.into()
 }
 
-/// Paths that may be those of databases, in a volume. That takes long in a large one: `between` is called for each directory.
+/// Finds candidate database paths in a volume. This is slow in a large volume, so `between` is called for each
+/// directory.
 fn databases(top: &Top, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
     let (mut found, mut dirs) = (BTreeSet::new(), vec![(PathBuf::new(), 0)]);
     while let Some((dir, depth)) = dirs.pop() {
@@ -61,7 +62,7 @@ fn databases(top: &Top, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBu
             _ => top.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY).and_then(|dir| fs::read_dir(by_number(&dir))),
         };
         let entries = match listed {
-            Err(error) if depth > 0 && is_missing(&error) => continue, // deleted meanwhile
+            Err(error) if depth > 0 && is_missing(&error) => continue, // deleted in the meantime
             entries => entries?,
         };
         for entry in entries {
@@ -79,7 +80,7 @@ fn databases(top: &Top, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBu
     Ok(found)
 }
 
-/// Whether a database writes its changes to a log first. None: it is no database, or still empty.
+/// Whether a database is in WAL mode. `None` if the file is not a database or is still empty.
 fn is_logged(top: &Top, path: &Path) -> io::Result<Option<bool>> {
     let Some(file) = open(top, path, OFlags::RDONLY)? else { return Ok(None) };
     let mut head = [0; 20];
@@ -87,7 +88,7 @@ fn is_logged(top: &Top, path: &Path) -> io::Result<Option<bool>> {
     Ok((read == head.len() && head.starts_with(b"SQLite format 3\0")).then_some(head[18] == 2))
 }
 
-/// Tells databases of a workload apart in its log: by their paths, with the volume.
+/// Derives a database's ID in the workload's WAL archive from its path, including the volume name.
 fn system(name: &str) -> u64 {
     Sha256::digest(name).iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -1,4 +1,4 @@
-//! Brings restored databases to a moment after their backup.
+//! Point-in-time recovery for SQLite: rolls restored databases forward with their archived changes.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -14,14 +14,14 @@ use super::{INDEX, LOG, beside, databases, is_missing, open, system};
 use crate::source::{Top, by_number};
 use crate::wal::{Key, Log, Logged};
 
-/// What follows a backup, one after the other.
+/// The unbroken sequence of archived files that follows a backup.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Chain<'a> {
     files: Vec<&'a Logged>,
     reached: Reached,
 }
 
-/// What of a database's log goes on from `from`, as far as `until`.
+/// Selects the archived files of one database that lead from `from` towards `until`.
 fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
     let mut known: Vec<(Stretch, &Logged)> = files.iter().filter_map(|file| Some((Stretch::of(&file.name)?, file))).collect();
     known.retain(|(stretch, _)| stretch.until > from);
@@ -38,7 +38,7 @@ fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
         }
         end = stretch.until;
         if !stretch.is_mark() {
-            // What it holds as well is not read: that may be removed at any moment.
+            // Skip earlier files that this one supersedes, because they may be removed at any moment.
             let is_within = |before: &mut &Logged| Stretch::of(&before.name).is_some_and(|before| before.from >= stretch.from);
             while chain.files.pop_if(is_within).is_some() {}
             chain.reached.last = Some(end);
@@ -49,7 +49,7 @@ fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
     chain
 }
 
-/// Of several databases: the last change in any, and the first that one of them lacks.
+/// Merges one database's result into the total: the latest change applied, and the earliest one not applied.
 fn add(all: &mut Reached, one: Reached) {
     let Reached { last, next, files, missing, pending: _ } = one;
     all.last = all.last.max(last);
@@ -58,7 +58,8 @@ fn add(all: &mut Reached, one: Reached) {
     all.missing = all.missing.take().or(missing);
 }
 
-/// What the data went back to at some time is in no log: only a backup from after it leads on.
+/// Fails if an earlier state was restored within the range. The archive does not record that change, so only a later
+/// backup can lead past it.
 fn refuse_rewound(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<()> {
     match log.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
         None => Ok(()),
@@ -68,10 +69,10 @@ fn refuse_rewound(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<()
     }
 }
 
-/// What a restore to `until` would come to, without one: `from` is when the backup was made.
+/// Computes the result of a restore to `until` without running it. `from` is the time of the backup.
 ///
 /// # Errors
-/// When no log leads there.
+/// Fails if the archive does not lead to `until`.
 pub fn preview(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
     refuse_rewound(log, from, until)?;
     let mut reached = Reached::default();
@@ -82,10 +83,10 @@ pub fn preview(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<Reach
     Ok(reached)
 }
 
-/// Brings the databases in the volumes below `target` to `until`, as near as their log comes to it.
+/// Rolls the databases in the volumes below `target` forward, as close to `until` as their archive allows.
 ///
 /// # Errors
-/// When no log leads there, or it cannot be read.
+/// Fails if the archive does not lead to `until` or cannot be read.
 pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
     refuse_rewound(log, from, until)?;
     let mut reached = Reached::default();
@@ -108,8 +109,8 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
 }
 
 fn go_on(top: &Top, path: &Path, log: &Log, key: &Key, files: &[&Logged]) -> io::Result<()> {
-    let Some(database) = open(top, path, OFlags::RDWR)? else { return Ok(()) }; // its log was all that was left of it
-    // First what it had not taken in itself when it was backed up.
+    let Some(database) = open(top, path, OFlags::RDWR)? else { return Ok(()) }; // only its WAL was left
+    // First apply the WAL that had not been checkpointed at backup time.
     if let Some(own) = open(top, &beside(path, LOG), OFlags::RDONLY)? {
         take_in(&database, &own)?;
     }
@@ -121,7 +122,8 @@ fn go_on(top: &Top, path: &Path, log: &Log, key: &Key, files: &[&Logged]) -> io:
         }
     }
     database.sync_all()?;
-    // They are of before. By number: a path with links in it would not have been found.
+    // Remove the stale WAL and index. Using the descriptor's path is safe: a path with symlinks would not have been
+    // found.
     for ending in [LOG, INDEX] {
         match fs::remove_file(by_number(&top.dir).join(beside(path, ending))) {
             Err(error) if !is_missing(&error) => return Err(error),

@@ -1,8 +1,8 @@
-//! The node that keeps a repository for others: it takes what is new, and changes and removes nothing for anybody.
+//! Append-only server for a repository that this node hosts for other nodes.
 //!
-//! A node that was broken into can read the repositories its workloads use, and add to them. What is there it cannot touch:
-//! files come under the SHA-256 of their content, once, and only locks can be taken back. Old backups are removed here, by
-//! a worker of this node, when the control plane says so.
+//! A compromised node can read and add to the repositories that its workloads use, but cannot alter existing data:
+//! files are written once, under the SHA-256 of their content, and only locks can be removed. Old backups are pruned by
+//! a worker on this node when the control plane requests it.
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -15,14 +15,14 @@ use super::wire::{self, Answer, Ask, Why};
 use super::{Kind, Storage};
 use crate::crypt::id_of;
 
-/// So much of its disk a keeper does not give away, or a fiftieth of a small one: it needs room to remove old backups, which writes first.
+/// Disk space that clients may not use, or 2% of a small disk. Pruning needs it, because it writes before it removes.
 const RESERVED_MAX: u64 = 1 << 30;
 const LOCK_MAX: usize = 4 << 10;
 
-/// Serves one who was let in, until the stream ends.
+/// Serves one authorized client until the stream ends.
 ///
 /// # Errors
-/// When the stream breaks, or carries what nobody of ours says.
+/// Fails if the stream breaks or carries an invalid message.
 pub fn serve(directory: &Path, mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let storage = Local::keeping(directory);
     while let Some(ask) = wire::head::<Ask>(&mut from)? {
@@ -63,11 +63,11 @@ fn answer(storage: &Local, directory: &Path, ask: Ask, content: Bytes) -> io::Re
             }
             match kind {
                 Kind::Lock if content.len() > LOCK_MAX => return refuse("that is no lock"),
-                Kind::Lock => {} // without them nobody can remove anything
+                Kind::Lock => {} // always allowed, because pruning needs a lock
                 _ => has_room(directory, content.len() as u64)?,
             }
             match storage.write(kind, &id, vec![content.clone()]) {
-                // Whoever lost the answer asks again.
+                // A client that lost the response retries.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && storage.read(kind, &id)? == content => {}
                 written => written?,
             }

@@ -1,4 +1,4 @@
-//! A repository in a directory, laid out as restic does it.
+//! Repository storage in a local directory, in restic's layout.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -13,18 +13,19 @@ use rustic_core::Id;
 
 use super::{Kind, LogFile, Storage, logs};
 
-/// In the names of files that are still being written. restic knows it too.
+/// Marks the names of temporary files. restic uses the same marker.
 const UNFINISHED: &str = "-tmp-";
-/// Where snapshots that were removed are for a while, each file by its path in the repository. restic does not look there.
+/// Trash directory for removed snapshots, each under its original path. restic ignores it.
 const REMOVED: &str = "removed";
-/// As long as the data that only they needed: moved back, and after `restic repair index`, they can be restored.
+/// Same retention as for the data that only those snapshots needed. To restore one, move it back and run `restic repair
+/// index`.
 const REMOVED_FOR: Span = Span::secs(7 * 24 * 3600);
 
 #[derive(Debug)]
 pub struct Local {
     root: PathBuf,
     keeps_removed: bool,
-    /// Tells files apart that are written at the same time.
+    /// Counter that gives concurrent writes distinct temporary names.
     writes: AtomicU64,
 }
 
@@ -33,7 +34,7 @@ impl Local {
         Local { root: root.into(), keeps_removed: false, writes: AtomicU64::new(0) }
     }
 
-    /// A repository that is kept for other nodes: what is removed stays for a while.
+    /// Opens a repository hosted for other nodes. Removed files stay in the trash for a while.
     pub fn keeping(root: impl Into<PathBuf>) -> Self {
         Local { keeps_removed: true, ..Local::new(root) }
     }
@@ -42,12 +43,12 @@ impl Local {
         self.root.join(kind.path(id))
     }
 
-    /// The directory of a log.
+    /// Returns the directory of a WAL archive.
     fn log_dir(&self, name: &str) -> PathBuf {
         self.root.join("wal").join(name)
     }
 
-    /// Removes a file, or puts it aside.
+    /// Removes a file, or moves it to the trash if that is enabled.
     fn take_away(&self, path: &Path) -> io::Result<()> {
         if !self.keeps_removed {
             return fs::remove_file(path);
@@ -60,7 +61,7 @@ impl Local {
     fn create_in(&self, dir: &Path, kind: Kind, name: &Path) -> io::Result<File> {
         let create = || OpenOptions::new().write(true).create_new(true).mode(0o600).open(name);
         match create() {
-            // restic makes all 256 directories; we make them as they are needed.
+            // restic creates all 256 directories up front. Here they are created on demand.
             Err(error) if error.kind() == io::ErrorKind::NotFound && kind == Kind::Pack => {
                 make_dir(dir)?;
                 File::open(self.root.join("data"))?.sync_all()?;
@@ -99,10 +100,10 @@ impl Local {
     }
 }
 
-/// Gives a file its name. A link, not a rename: it never takes the place of another.
+/// Gives a temporary file its final name. Uses a hard link, because a rename would replace an existing file.
 pub(super) fn place(unfinished: &Path, path: &Path) -> io::Result<()> {
     match fs::hard_link(unfinished, path) {
-        // Some file systems have no links.
+        // Some file systems do not support hard links.
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
             if path.try_exists()? {
                 Err(io::ErrorKind::AlreadyExists.into())
@@ -118,7 +119,7 @@ fn make_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Removes what was put aside long ago. The time of its last change is that of its move.
+/// Removes expired files from the trash. A file's ctime is the time it was moved there.
 fn clear(aside: &Path, now: Timestamp) -> io::Result<()> {
     for entry in fs::read_dir(aside)? {
         let entry = entry?;
@@ -133,13 +134,13 @@ fn clear(aside: &Path, now: Timestamp) -> io::Result<()> {
     Ok(())
 }
 
-/// Names the file: the operating system does not.
+/// Adds the path to an I/O error, which the OS omits.
 fn about(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     let path = path.display().to_string();
     move |error| io::Error::new(error.kind(), format!("{path}: {error}"))
 }
 
-/// The files of a directory by their ids. Those that are still being written, or are none of ours, are left out.
+/// Lists a directory's files by ID, skipping temporary and foreign files.
 fn list_dir(dir: &Path, found: &mut Vec<(Id, u64)>) -> io::Result<()> {
     for entry in fs::read_dir(dir).map_err(about(dir))? {
         let entry = entry.map_err(about(dir))?;
@@ -148,7 +149,7 @@ fn list_dir(dir: &Path, found: &mut Vec<(Id, u64)>) -> io::Result<()> {
         };
         match entry.metadata() {
             Ok(meta) => found.push((id, meta.len())),
-            // Locks come and go.
+            // Locks may be removed at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(about(&entry.path())(error)),
         }
@@ -174,7 +175,7 @@ impl Storage for Local {
         match kind {
             Kind::Config => match fs::metadata(self.root.join("config")) {
                 Ok(meta) => found.push((Id::default(), meta.len())),
-                // Without the directory there is no repository; without its disk there is no knowing.
+                // A missing directory means that there is no repository. Any other error leaves that unknown.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(about(&self.root)(error)),
             },
@@ -201,7 +202,7 @@ impl Storage for Local {
         let path = self.path(kind, id);
         let read = || {
             let file = File::open(&path)?;
-            // The length comes from an index that may be damaged.
+            // The length comes from an index, which may be damaged.
             if file.metadata()?.len() < offset.saturating_add(length as u64) {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is shorter than it was"));
             }
@@ -219,7 +220,7 @@ impl Storage for Local {
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         let path = self.path(kind, id);
-        // Data is removed only when it was not needed for as long.
+        // Data needs no trash: it is removed only after being unneeded for the same period.
         let removed = if matches!(kind, Kind::Snapshot | Kind::Key) { self.take_away(&path) } else { fs::remove_file(&path) };
         match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -235,7 +236,7 @@ impl Storage for Local {
             _ => {}
         }
         for log in fs::read_dir(self.root.join("wal")).into_iter().flatten().flatten() {
-            let _ = logs::sweep(&log.path(), Timestamp(now.0)); // that is no reason to keep old backups
+            let _ = logs::sweep(&log.path(), Timestamp(now.0)); // a failure must not stop the prune
         }
         let data = self.root.join("data");
         let mut dirs = vec![self.root.clone(), self.root.join("index"), self.root.join("snapshots"), self.root.join("keys")];

@@ -1,4 +1,4 @@
-//! Logs of changes: in a directory, or beside a repository, and cleared of what no backup needs.
+//! Lists, writes, copies and trims the files of WAL archives, in a directory or beside a repository.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +16,9 @@ use super::local::place;
 use super::{LogFile, Storage};
 use crate::clock::today;
 
-/// So long somebody may be reading a file that is spare by now.
+/// Grace period for a redundant file, during which a restore may still be reading it.
 const READ_WITHIN: Span = Span::secs(3600);
-/// Nobody writes to a file for so long without a word.
+/// A temporary file that has not changed for this long is abandoned.
 const WRITTEN_WITHIN: Span = Span::secs(3600);
 
 fn time(meta: &fs::Metadata) -> io::Result<Timestamp> {
@@ -26,15 +26,15 @@ fn time(meta: &fs::Metadata) -> io::Result<Timestamp> {
     Ok(Timestamp(u64::try_from(modified.as_millis()).unwrap_or(0)))
 }
 
-/// The files of a log in a directory, oldest first. Without it there are none.
+/// Lists the WAL files in a directory, oldest first. A missing directory has none.
 ///
 /// # Errors
-/// When not all of them can be listed.
+/// Fails if the listing would be incomplete.
 pub fn list(dir: &Path) -> io::Result<Vec<LogFile>> {
     list_but(dir, &BTreeSet::new())
 }
 
-/// The same without those whose paths are known. That is quick, however many they are.
+/// Like [`list`], but skips the paths in `known`. This is fast however many there are.
 pub(super) fn list_but(dir: &Path, known: &BTreeSet<String>) -> io::Result<Vec<LogFile>> {
     let mut found = Vec::new();
     let entries = match fs::read_dir(dir) {
@@ -46,7 +46,7 @@ pub(super) fn list_but(dir: &Path, known: &BTreeSet<String>) -> io::Result<Vec<L
         if is_path(&path) && path != RECIPIENT && !known.contains(&path) {
             match entry.metadata() {
                 Ok(meta) => found.push(LogFile { at: time(&meta)?, path, size: meta.len() }),
-                // Old ones go while we look.
+                // Old files may be removed during the listing.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -68,12 +68,12 @@ pub(super) fn list_but(dir: &Path, known: &BTreeSet<String>) -> io::Result<Vec<L
     Ok(found)
 }
 
-/// Writes a file of a log as it was where it came from, with its time.
+/// Writes a WAL file atomically, preserving its original timestamp.
 ///
 /// # Errors
-/// When it cannot be written, or is there with other content.
+/// Fails if the file cannot be written or exists with different content.
 pub fn put(dir: &Path, file: &LogFile, content: &[u8]) -> io::Result<()> {
-    // Tells those apart that are written at the same time. Names with a dot at their beginning are no files of a log.
+    // Gives concurrent writes distinct temporary names. Names that start with a dot are not WAL files.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(&file.path);
     let (above, name) = (path.parent().unwrap_or(dir), path.file_name().unwrap_or_default().to_string_lossy());
@@ -87,7 +87,7 @@ pub fn put(dir: &Path, file: &LogFile, content: &[u8]) -> io::Result<()> {
         place(&unfinished, &path)
     };
     let written = write();
-    let _ = fs::remove_file(&unfinished); // it may have another name by now
+    let _ = fs::remove_file(&unfinished); // it may have been renamed
     match written {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let same = fs::read(&path)? == content;
@@ -97,23 +97,24 @@ pub fn put(dir: &Path, file: &LogFile, content: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Files that stay however old they are.
+/// Returns the files that are kept regardless of age.
 fn lasting(files: &[LogFile]) -> BTreeSet<String> {
     let paths = || files.iter().map(|file| file.path.as_str());
-    // Their names are moments: the last one is the newest.
+    // Markers are named by time, so the last one is the newest.
     let marks: BTreeSet<&str> = paths().filter(|path| is_mark(path)).collect();
     let newest: BTreeMap<_, _> = marks.iter().map(|path| (path.split_once('/').map(|(system, _)| system), *path)).collect();
     paths().filter(|path| outlasts(path)).chain(newest.into_values()).map(str::to_owned).collect()
 }
 
-/// The database and the time that a file with changes of SQLite is of.
+/// Parses the database ID and time range from the path of an SQLite change file.
 fn stretch_of(path: &str) -> Option<(&str, Stretch)> {
     let (system, name) = path.split_once('/')?;
     Some((system, Stretch::of(name.strip_suffix(SEALED)?)?))
 }
 
-/// Files that hold nothing which others do not hold as well: parts of what is whole by now, or was taken anew from its beginning, and
-/// changes of a time that lies within another's. Not at once, as somebody may be reading them.
+/// Returns the files whose contents are also in other files: parts of a segment that is now complete or was captured
+/// again from its start, and SQLite changes within another file's time range. Recent ones are excluded, because a
+/// restore may be reading them.
 pub(super) fn spare(files: &[LogFile]) -> BTreeSet<String> {
     let mut stretches = Vec::new();
     for file in files {
@@ -122,7 +123,7 @@ pub(super) fn spare(files: &[LogFile]) -> BTreeSet<String> {
         }
     }
     stretches.sort();
-    // Of those that began until then, the end of the one that goes on longest.
+    // Latest end among the ranges that have started so far.
     let (mut longest, mut within) = (("", Timestamp(0)), Vec::new());
     for (system, _, Reverse(until), file) in stretches {
         if system == longest.0 && until <= longest.1 {
@@ -148,21 +149,21 @@ pub(super) fn spare(files: &[LogFile]) -> BTreeSet<String> {
     all.filter(|file| file.at + READ_WITHIN < newest).map(|file| file.path.clone()).collect()
 }
 
-/// What backups from `oldest` on do not need. `files` begin with the oldest.
+/// Returns the files that backups from `oldest` onwards do not need. `files` must be sorted oldest first.
 pub(super) fn unneeded(files: &[LogFile], oldest: Timestamp) -> BTreeSet<String> {
     let lasting = lasting(files);
-    // A server that has little to do writes one file for days: its last part is of no use without the first.
+    // A quiet server writes one segment for days, and its last part is useless without the first.
     let last: BTreeMap<&str, Timestamp> = files.iter().filter_map(|file| Some((part_of(&file.path)?, file.at))).collect();
     let at = |file: &LogFile| part_of(&file.path).and_then(|whole| last.get(whole).copied()).unwrap_or(file.at);
     let old = files.iter().filter(|file| at(file) + MARGIN < oldest && !lasting.contains(&file.path));
     old.map(|file| file.path.clone()).chain(spare(files)).collect()
 }
 
-/// Brings to another place what backups from `oldest` on need of a log, and that place lacks.
+/// Copies the WAL files that backups from `oldest` onwards need and that `to` lacks.
 pub(crate) fn copy(from: &dyn Storage, to: &dyn Storage, name: &str, oldest: Timestamp, cancelled: &AtomicBool) -> io::Result<()> {
     let files = from.log(name)?;
     if files.is_empty() {
-        return Ok(()); // mostly there is no log
+        return Ok(()); // most workloads have no WAL archive
     }
     let mut known = unneeded(&files, oldest);
     known.extend(to.log(name)?.into_iter().map(|file| file.path));
@@ -171,33 +172,33 @@ pub(crate) fn copy(from: &dyn Storage, to: &dyn Storage, name: &str, oldest: Tim
             return Err(io::Error::new(io::ErrorKind::Interrupted, "cancelled"));
         }
         match from.read_log(name, file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // it was spare, and has just gone
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // redundant, and just removed
             content => to.write_log(name, file, content?)?,
         }
     }
     Ok(())
 }
 
-/// Removes from beside a repository what backups from `oldest` on do not need.
+/// Removes the WAL files beside a repository that backups from `oldest` onwards do not need.
 pub(crate) fn trim(storage: &dyn Storage, name: &str, oldest: Timestamp) -> io::Result<()> {
     let files = storage.log(name)?;
     let unneeded = unneeded(&files, oldest);
     files.iter().filter(|file| unneeded.contains(&file.path)).try_for_each(|file| storage.remove_log(name, file))
 }
 
-/// The same in a directory, with what was never whole.
+/// Like `trim`, for a local directory. Also removes abandoned temporary files.
 ///
 /// # Errors
-/// When its files cannot be listed, or removed.
+/// Fails if the files cannot be listed or removed.
 pub fn clear(dir: &Path, oldest: Timestamp) -> io::Result<()> {
-    let _ = sweep(dir, today()); // it is tried again
+    let _ = sweep(dir, today()); // retried next time
     unneeded(&list(dir)?, oldest).iter().try_for_each(|path| match fs::remove_file(dir.join(path)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()), // somebody else does the same
+        _ => Ok(()), // another process may have removed it
     })
 }
 
-/// Removes what those have left in a log who died while they wrote: below the number of a database no other name begins with a dot.
+/// Removes temporary files left by dead writers. In a database's directory, only these start with a dot.
 pub(super) fn sweep(dir: &Path, now: Timestamp) -> io::Result<()> {
     for system in fs::read_dir(dir)? {
         let system = system?;
@@ -206,7 +207,7 @@ pub(super) fn sweep(dir: &Path, now: Timestamp) -> io::Result<()> {
         }
         for file in fs::read_dir(system.path())? {
             let file = file?;
-            // Its other times are those of what it was to hold. One that is gone by now has got its name.
+            // Use ctime, because mtime is set to the content's time. A file that is gone has received its final name.
             let changed = file.metadata().map(|meta| Timestamp(u64::try_from(meta.ctime()).unwrap_or(0).saturating_mul(1000)));
             if file.file_name().as_encoded_bytes().starts_with(b".") && changed.is_ok_and(|at| now.since(at) > WRITTEN_WITHIN) {
                 fs::remove_file(file.path())?;
@@ -264,7 +265,7 @@ mod tests {
             part("more-2-3.zst.age", 2),
             part("unfinished-10.zst.age", 10),
             part("more-11-4.zst.age", 11),
-            part("unfinished-75.sha256", 75), // what it is of was not written any more
+            part("unfinished-75.sha256", 75), // its data file was never written
         ];
         assert_eq!(spare(&files), files[..3].iter().map(|file| file.path.clone()).collect::<BTreeSet<_>>());
         assert_eq!(spare(&files[..5]), BTreeSet::new(), "all of them are new");
@@ -322,7 +323,7 @@ mod tests {
         storage.write_log("db", &file, Bytes::from_static(b"x")).unwrap();
         trim(&storage, "db", Timestamp(7_200_000)).unwrap();
         assert_eq!(storage.log("db").unwrap(), []);
-        storage.remove_log("db", &file).unwrap(); // somebody else was quicker
+        storage.remove_log("db", &file).unwrap(); // already removed
         storage.create().unwrap();
         storage.sweep().unwrap();
         assert_eq!(fs::read(dir.path().join("removed/wal/db/7/1.zst.age")).unwrap(), b"x");

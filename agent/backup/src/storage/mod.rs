@@ -1,8 +1,8 @@
-//! Where the files of a repository are kept. Nothing here knows what is in them.
+//! Storage backends for repository files. They treat the contents as opaque.
 //!
-//! A repository holds files of six kinds. All but `config` and the locks are named by the SHA-256 of their content and are
-//! never changed, so a place only has to list, read, create and remove. What it cannot do it must say: a listing that
-//! leaves something out makes `prune` delete data that is needed.
+//! A repository has six kinds of file. All but `config` and the locks are named by the SHA-256 of their content and
+//! never change, so a backend only has to list, read, create and remove. It must report every failure: an incomplete
+//! listing makes `prune` delete data that is needed.
 
 pub mod keeper;
 pub mod local;
@@ -27,11 +27,12 @@ use serde::{Deserialize, Serialize};
 
 use self::pace::Pace;
 
-/// Tries of a request over a network: for about a minute and a half.
+/// Attempts per network request, spanning about 90 seconds.
 const TRIES: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
+/// The kinds of file in a restic repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -44,7 +45,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kinds that hold data, as opposed to locks.
+    /// All kinds except locks.
     pub const KEPT: [Kind; 5] = [Kind::Config, Kind::Key, Kind::Snapshot, Kind::Index, Kind::Pack];
 
     pub fn dir(self) -> &'static str {
@@ -58,7 +59,7 @@ impl Kind {
         }
     }
 
-    /// The path of a file below the repository, as restic has it.
+    /// Returns a file's path in restic's repository layout.
     fn path(self, id: &Id) -> String {
         let name = id.to_hex();
         match self {
@@ -69,51 +70,52 @@ impl Kind {
     }
 }
 
-/// A file of a log of changes. Logs are kept beside repositories, and are no part of them: [`optimus_common::wal`] says how.
+/// A file in a WAL archive. Archives are stored beside a repository, not in it. [`optimus_common::wal`] describes the
+/// layout.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogFile {
-    /// When it came, by the clock of the node with the database.
+    /// Time of archiving, by the clock of the database's node.
     pub at: Timestamp,
     pub path: String,
     pub size: u64,
 }
 
-/// A place for one repository.
+/// Storage for one repository.
 pub trait Storage: Debug + Send + Sync + 'static {
-    /// For people.
+    /// Human-readable location.
     fn location(&self) -> String;
-    /// Makes the place ready for a new repository.
+    /// Prepares the storage for a new repository.
     fn create(&self) -> io::Result<()>;
-    /// Every file of a kind with its size, or an error: never a part of them.
+    /// Lists every file of a kind with its size. Fails rather than return a partial list.
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>>;
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes>;
-    /// Exactly `length` bytes.
+    /// Reads exactly `length` bytes.
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes>;
-    /// Creates a file: whole and durable before this returns, or not there at all. One that exists is left as it is; for
-    /// `config` that is an error. The memory of its content may be needed elsewhere while a disk is at it.
+    /// Creates a file atomically and durably. An existing file is left unchanged, which is an error for `config`.
+    /// `content` is taken by value so that its buffers can be reused while the disk syncs.
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()>;
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()>;
-    /// Removes what writers left that died. Only while nobody else writes.
+    /// Removes temporary files left by dead writers. Must not run concurrently with writes.
     fn sweep(&self) -> io::Result<()>;
-    /// What nobody needs any more stays for so long at least, whoever wants it gone.
+    /// Minimum time for which unneeded data is retained, whatever a prune requests.
     fn stays(&self) -> Span {
         Span(0)
     }
 
-    /// All files of a log, which has the name of its workload, or an error. There may be no such log.
+    /// Lists all files of a workload's WAL archive, which need not exist. Fails rather than return a partial list.
     fn log(&self, name: &str) -> io::Result<Vec<LogFile>>;
     fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes>;
-    /// As [`Storage::write`]. One that exists is left as it is; with other content that is an error.
+    /// Like [`Storage::write`], but fails if the file exists with different content.
     fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()>;
     fn remove_log(&self, name: &str, file: &LogFile) -> io::Result<()>;
 }
 
-/// The storage of a site.
+/// Opens the storage of a site.
 pub fn open(site: &Site) -> io::Result<Arc<dyn Storage>> {
     open_at(site, None)
 }
 
-/// The same, to which no more than so many bytes a second are sent if it is behind a network.
+/// Like [`open`], but limits uploads to remote storage to `rate` bytes per second.
 pub fn open_at(site: &Site, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
     let pace = Pace::new(rate);
     Ok(match site {
@@ -124,7 +126,7 @@ pub fn open_at(site: &Site, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
     })
 }
 
-/// Waits between tries, each about twice as long as the one before; not all at the same time.
+/// Retry delays: exponential backoff with jitter.
 fn pauses() -> impl Iterator<Item = Duration> {
     (0..TRIES - 1).map(|n| (PAUSE_MIN * 2u32.pow(n)).min(PAUSE_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
 }

@@ -1,7 +1,9 @@
-//! A repository that another node keeps ([`super::keeper`]). The agent passes our bytes on, by way of a server.
+//! Client for a repository hosted on another node ([`super::append_only_server`]). The agent relays the bytes through a
+//! server.
 //!
-//! A way that breaks is opened again, and what was asked is asked again: all of it can be done twice. The first byte of a
-//! connection is the agent's: [`OPEN`], or else the reason follows why there is no way; with [`REFUSED`] there will be none.
+//! A broken connection is reopened and the request repeated, as all requests are idempotent. The agent sends the first
+//! byte of each connection. It is either [`OPEN`] or is followed by an error message, and [`REFUSED`] means that
+//! retrying is pointless.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -20,15 +22,15 @@ use super::pace::{Pace, pieces};
 use super::wire::{self, Answer, Ask};
 use super::{Kind, LogFile, Storage, pauses};
 
-/// Ways at once: the engine reads and writes in several threads.
+/// Number of concurrent connections. The engine reads and writes from several threads.
 const WAYS: usize = 3;
-/// Longest silence. A file has to go to the other node and onto its disk.
+/// Read and write timeout. It covers transferring a file to the other node and syncing it there.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// First byte of a connection that has a way.
+/// First byte of a connection that reached the other node.
 const OPEN: u8 = 1;
-/// Of one that has none, and will have none however often it is asked for.
+/// First byte of a connection that was refused permanently.
 const REFUSED: u8 = 2;
-/// Longest reason why there is none.
+/// Maximum length of the error message.
 const REASON_MAX: u64 = 1024;
 
 #[derive(Debug)]
@@ -37,18 +39,18 @@ pub struct Node {
     socket: PathBuf,
     ways: [Mutex<Option<UnixStream>>; WAYS],
     pace: Pace,
-    /// It was asked for as long as one waits, and did not answer: until it does, it is asked once each time.
+    /// Set when all retries have failed. Until the node responds again, each request is tried only once.
     is_gone: AtomicBool,
 }
 
 impl Node {
-    /// `socket`: its path.
+    /// Creates a client for the node `name`. `socket` is the path of the agent's relay socket.
     pub fn new(name: &str, socket: &Path, pace: Pace) -> Self {
         Node { name: name.to_owned(), socket: socket.to_owned(), ways: Default::default(), pace, is_gone: AtomicBool::new(false) }
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
-        // Through the descriptor: the path of a socket may have 107 bytes only.
+        // Connect through the directory's descriptor, because socket paths are limited to 107 bytes.
         let (dir, name) = (self.socket.parent().unwrap_or(Path::new("/")), self.socket.file_name().unwrap_or_default());
         let dir = File::open(dir)?;
         let mut stream = UnixStream::connect(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), name.to_string_lossy()))?;
@@ -64,7 +66,7 @@ impl Node {
         Err(io::Error::new(if first == [REFUSED] { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other }, reason))
     }
 
-    /// Asks on one way. The outer error: it broke, and nobody knows what came of it.
+    /// Sends a request on one connection. An outer error means that the connection broke and the outcome is unknown.
     fn try_ask(&self, way: &mut Option<UnixStream>, ask: &Ask, content: &[Bytes]) -> io::Result<io::Result<Bytes>> {
         let stream = match way {
             Some(stream) => stream,
@@ -97,7 +99,7 @@ impl Node {
                 Err(broke) => broke,
             };
             *way = None;
-            // One that was there may have broken long ago.
+            // A reused connection may have broken long ago, so its failure is always retried.
             let is_final = broke.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_gone.load(Ordering::Relaxed));
             match pauses.next().filter(|_| !is_final) {
                 Some(pause) => std::thread::sleep(pause),

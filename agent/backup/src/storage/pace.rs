@@ -1,21 +1,21 @@
-//! How fast something goes over a network, where somebody has to share it.
+//! Bandwidth limit for uploads over a shared network.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// Sent at once. What is between two of these is the network's.
+/// Bytes sent at a time. The network is free for other traffic between pieces.
 const PIECE: usize = 64 << 10;
 
-/// Shared by all that goes to one place. Without a rate nothing waits.
+/// A rate limiter shared by all uploads to one destination. Without a rate it never delays.
 #[derive(Debug, Clone, Default)]
 pub struct Pace(Option<Arc<Rate>>);
 
 #[derive(Debug)]
 struct Rate {
     bytes_a_second: u64,
-    /// When the next piece may go.
+    /// Earliest time at which the next piece may be sent.
     free_at: Mutex<Instant>,
 }
 
@@ -24,7 +24,7 @@ impl Pace {
         Pace(bytes_a_second.map(|rate| Arc::new(Rate { bytes_a_second: rate.max(1), free_at: Mutex::new(Instant::now()) })))
     }
 
-    /// How long to wait before so many bytes more.
+    /// Reserves `bytes` and returns how long to wait before sending them.
     pub fn pause(&self, bytes: usize) -> Duration {
         let Some(rate) = &self.0 else { return Duration::ZERO };
         let (mut free_at, now) = (rate.free_at.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
@@ -33,13 +33,13 @@ impl Pace {
         begin - now
     }
 
-    /// The slowest that one of several who send at the same time may be.
+    /// Returns the lowest rate to expect for one of several concurrent uploads, at most `usual`.
     pub fn slowest(&self, usual: u64) -> u64 {
         self.0.as_ref().map_or(usual, |rate| (rate.bytes_a_second / 16).clamp(1, usual))
     }
 }
 
-/// The same bytes in small pieces.
+/// Splits `content` into small pieces.
 pub fn pieces(content: &[Bytes]) -> Vec<Bytes> {
     let cut = |part: &Bytes| {
         let part = part.clone();

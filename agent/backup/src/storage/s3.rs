@@ -1,6 +1,6 @@
-//! A repository in a bucket of S3, or of any server that speaks it. restic finds it there: `restic -r s3:ENDPOINT/BUCKET/PREFIX`.
+//! Repository storage in an S3 or S3-compatible bucket. restic opens it with `restic -r s3:ENDPOINT/BUCKET/PREFIX`.
 //!
-//! Each upload carries the checksum of its content, so that the server takes it whole or not at all.
+//! Each upload carries a checksum of its content, so the server stores it completely or not at all.
 
 use std::error::Error;
 use std::io;
@@ -23,16 +23,16 @@ use tokio::runtime::Runtime;
 use super::pace::{Pace, pieces};
 use super::{Kind, LogFile, Storage, pauses};
 
-/// A signature is good for so long: for one try.
+/// Validity of a presigned URL. Each attempt is signed separately.
 const SIGNED_FOR: Duration = Duration::from_secs(3600);
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// Longest time of a request, beside that of its content at [`SLOWEST`].
+/// Request timeout, in addition to the transfer time at [`MIN_RATE`].
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// Bytes a second. Who is slower has no use for backups over a network.
+/// Lowest supported transfer rate in bytes per second. Network backups are impractical below it.
 const SLOWEST: u64 = 64 << 10;
-/// A server that wants to be left alone may say for how long, up to this.
+/// Longest `Retry-After` delay that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// Codes of 4xx that are about this try, not about the request.
+/// Error codes of 4xx responses that are transient.
 const PASSING: [&str; 7] = [
     "RequestTimeout",
     "BadDigest",
@@ -47,14 +47,14 @@ const PASSING: [&str; 7] = [
 pub struct S3 {
     bucket: Bucket,
     credentials: Credentials,
-    /// With the slash at its end.
+    /// Key prefix, including the trailing slash.
     prefix: String,
     client: Client,
     pace: Pace,
     runtime: Runtime,
 }
 
-/// An answer that is final.
+/// A response that is not retried.
 struct Answer {
     status: StatusCode,
     code: String,
@@ -65,7 +65,7 @@ fn bad(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// The innermost cause says most. Without the address: the signature is in it.
+/// Formats an error with its causes, as the innermost one is most useful. Omits the URL, which contains the signature.
 fn plain(error: reqwest::Error) -> String {
     let error = error.without_url();
     let (mut text, mut cause) = (error.to_string(), error.source());
@@ -76,7 +76,7 @@ fn plain(error: reqwest::Error) -> String {
     text
 }
 
-/// The text of an element of an answer, which is never nested where we look.
+/// Returns the text of an XML element. The elements read here are never nested.
 fn element<'a>(xml: &'a str, name: &str) -> &'a str {
     let rest = xml.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
     rest.split_once("</").map_or("", |(text, _)| text)
@@ -85,7 +85,7 @@ fn element<'a>(xml: &'a str, name: &str) -> &'a str {
 impl S3 {
     pub fn new(site: &S3Site, pace: Pace) -> io::Result<Self> {
         let S3Site { endpoint, region, bucket, prefix, key_id, secret } = site;
-        // The `optimus` binary has installed it; tests of this crate have not.
+        // The `optimus` binary installs the provider, but this crate's tests do not.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let endpoint: reqwest::Url = endpoint.parse().map_err(bad)?;
         Ok(S3 {
@@ -102,7 +102,7 @@ impl S3 {
         format!("{}{what}: {error}", self.location())
     }
 
-    /// Asks until there is an answer that is about the request and not about the moment.
+    /// Sends a request, retrying transient failures.
     fn ask(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<Answer> {
         let mut pauses = pauses();
         loop {
@@ -132,7 +132,7 @@ impl S3 {
         }
     }
 
-    /// The same, where only success counts.
+    /// Like `send`, but treats any status other than success as an error.
     fn must(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<Answer> {
         let answer = self.ask(what, size, request)?;
         if answer.status.is_success() { Ok(answer) } else { Err(self.refused(what, &answer)) }
@@ -154,7 +154,7 @@ impl S3 {
         self.client.request(method, action.sign(SIGNED_FOR))
     }
 
-    /// A file by its path in the repository: all of it, or from one byte to another.
+    /// Downloads a file, or a byte range of it, by its path in the repository.
     fn get(&self, path: &str, range: Option<(u64, u64)>) -> io::Result<Bytes> {
         let object = format!("{}{path}", self.prefix);
         let size = range.map_or(0, |(from, to)| to - from);
@@ -167,7 +167,7 @@ impl S3 {
         };
         let answer = self.must(path, size, &request)?;
         match range {
-            // A server may give all of it.
+            // A server may ignore the range and return the whole file.
             Some((from, to)) if answer.status == StatusCode::OK && answer.body.len() as u64 >= to => {
                 Ok(answer.body.slice(from as usize..to as usize))
             }
@@ -178,7 +178,7 @@ impl S3 {
         }
     }
 
-    /// `once`: not in the place of another.
+    /// Uploads a file. With `once`, an existing file is not replaced.
     fn put(&self, path: &str, content: &[Bytes], once: bool) -> io::Result<()> {
         let object = format!("{}{path}", self.prefix);
         let mut digest = Md5::new();
@@ -205,7 +205,7 @@ impl S3 {
         let answer = self.ask(path, length, &request)?;
         match answer.status {
             status if status.is_success() => Ok(()),
-            // Also after an answer that was lost.
+            // An earlier attempt may have succeeded, with its response lost.
             StatusCode::PRECONDITION_FAILED if self.get(path, None)? == content.concat() => Ok(()),
             StatusCode::PRECONDITION_FAILED => {
                 Err(io::Error::new(io::ErrorKind::AlreadyExists, self.about(path, "there is another one already")))
@@ -222,7 +222,7 @@ impl S3 {
         if gone { Ok(()) } else { Err(self.refused(path, &answer)) }
     }
 
-    /// What begins with a path, by the rest of it, with its size.
+    /// Lists the objects that start with `path`, as the rest of the key and the size.
     fn below(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
         let below = format!("{}{path}", self.prefix);
         let (mut found, mut next) = (Vec::new(), None::<String>);
@@ -252,7 +252,7 @@ impl S3 {
     }
 }
 
-/// The path of a file of a log. A bucket keeps no times of files, so it is in the name.
+/// Returns the key of a WAL file. The timestamp is part of it, because buckets do not preserve file times.
 fn log_path(name: &str, file: &LogFile) -> String {
     format!("wal/{name}/{}.{}", file.path, file.at.0)
 }
@@ -288,7 +288,7 @@ impl Storage for S3 {
         self.get(&kind.path(id), Some((offset, offset + length as u64)))
     }
 
-    /// But for `config`, names say what is in the file: there it may be written again.
+    /// All files but `config` are content-addressed, so overwriting them is harmless.
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         self.put(&kind.path(id), &content, kind == Kind::Config)
     }
@@ -297,7 +297,7 @@ impl Storage for S3 {
         self.delete(&kind.path(id))
     }
 
-    /// What was cut off on its way was never there.
+    /// An interrupted upload leaves nothing behind.
     fn sweep(&self) -> io::Result<()> {
         Ok(())
     }
@@ -313,12 +313,12 @@ impl Storage for S3 {
     }
 
     fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes> {
-        // Its size says how long that may take.
+        // Request a range, so that the timeout scales with the size.
         self.get(&log_path(name, file), (file.size > 0).then_some((0, file.size)))
     }
 
     fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()> {
-        self.put(&log_path(name, file), &[content], false) // the time in its name makes it the same
+        self.put(&log_path(name, file), &[content], false) // the timestamp in the key implies the same content
     }
 
     fn remove_log(&self, name: &str, file: &LogFile) -> io::Result<()> {

@@ -1,7 +1,7 @@
-//! Brings a log of changes to where other backups are, file by file as it grows: with the host no more is lost than with its disk, but for
-//! what is on its way.
+//! Ships a WAL archive to a backup destination, file by file as it grows. If the host is lost, only the files in
+//! transit are missing there.
 //!
-//! What is there is listed now and then only, as buckets take money for it.
+//! The destination is listed only occasionally, because buckets charge for listings.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,27 +20,28 @@ use crate::clock::{Clock, today};
 use crate::wal::KEEP_EVERY;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What changes is to be elsewhere within ten seconds: so much of that is for the way there.
+/// A change must reach the destination within ten seconds. Two of them are reserved for the transfer.
 const _: () = assert!(KEEP_EVERY.as_millis() + LOOK_EVERY.as_millis() + 2000 <= 10_000);
-/// Somebody else may have removed something there, or put another disk in its place.
+/// Interval between listings. Files may have been removed from the destination, or its disk replaced.
 const LIST_EVERY: Duration = Duration::from_secs(3600);
-/// Files that are removed there between two looks: what comes meanwhile waits.
+/// Maximum number of files removed from the destination per poll. New files wait during removals.
 const REMOVED_AT_ONCE: usize = 5;
-/// Without anything new for so long the way is closed: it takes a process on another node.
+/// An idle connection is closed after this long, because it occupies a process on the other node.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Pause after a failure. The way has been tried for a while then.
+/// Delay after a failure. The storage has already retried for a while by then.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// Clocks of file systems tick slowly: what comes right after a look may have its time.
+/// File system timestamps are coarse, so a file added just after a poll may not change the directory's mtime.
 const TICK: Duration = Duration::from_secs(2);
 
+/// Shipping state for one destination.
 struct Place<'a> {
     order: &'a Shipping,
     storage: Option<Arc<dyn Storage>>,
-    /// Paths of files that are there, or need not be.
+    /// Paths of files that the destination has or does not need.
     known: BTreeSet<String>,
-    /// Files there that hold nothing which others do not hold as well.
+    /// Redundant files at the destination, to be removed.
     spare: Vec<LogFile>,
-    /// Tells what is there, once that is known.
+    /// Receives the result of a listing in progress.
     listing: Option<Receiver<io::Result<Vec<LogFile>>>>,
     list_at: Duration,
 }
@@ -50,14 +51,14 @@ impl<'a> Place<'a> {
         Place { order, storage: None, known: BTreeSet::new(), spare: vec![], listing: None, list_at: Duration::ZERO }
     }
 
-    /// What is there, if that has just been found out. It takes seconds where many files are, in which others go on their way; but not for
-    /// the first time, or all of them would be brought again.
+    /// Returns the destination's files if a listing has just finished. A large listing takes seconds, so it runs in the
+    /// background while shipping continues. The first one is awaited, or every file would be shipped again.
     fn listed(&mut self, storage: &Arc<dyn Storage>, now: Duration) -> Option<io::Result<Vec<LogFile>>> {
         if self.listing.is_none() && now >= self.list_at {
             let (tell, listing) = mpsc::channel();
             let (storage, name) = (Arc::clone(storage), self.order.name.clone());
             std::thread::spawn(move || {
-                let _ = tell.send(storage.log(&name)); // all may be over by now
+                let _ = tell.send(storage.log(&name)); // shipping may have stopped
             });
             self.listing = Some(listing);
         }
@@ -71,19 +72,19 @@ impl<'a> Place<'a> {
         Some(listed.unwrap_or_else(|_| Err(io::Error::other("what is there cannot be listed"))))
     }
 
-    /// Brings what is new, the oldest first: so the log has no gap there, wherever this ends.
+    /// Ships new files, oldest first, so that an interruption leaves no gap at the destination.
     fn bring(&mut self, now: Duration) -> io::Result<()> {
         let Shipping { log, name, site, from, rate } = self.order;
         let storage = match &self.storage {
             Some(storage) => Arc::clone(storage),
             None => Arc::clone(self.storage.insert(open_at(site, *rate)?)),
         };
-        // The directory of a disk that is not mounted would fill another.
+        // Writing to the mount point of an unmounted disk would fill the wrong disk.
         if matches!(site, Site::Directory(_) | Site::Kept(_)) && storage.list(Kind::Config)?.is_empty() {
             return Err(io::Error::other(format!("there is no repository in {}; is its disk mounted?", storage.location())));
         }
         if let Some(there) = self.listed(&storage, now) {
-            // What came there since it was listed is brought once more, which changes nothing.
+            // Files shipped since the listing began are shipped again, which is harmless.
             let (there, here) = (there?, list(log)?);
             let spare = spare(&there);
             self.spare = there.iter().filter(|file| spare.contains(&file.path)).cloned().collect();
@@ -92,7 +93,7 @@ impl<'a> Place<'a> {
         }
         for file in list_but(log, &self.known)? {
             let content = match fs::read(log.join(&file.path)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // no backup needs it any more
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // trimmed: no backup needs it
                 content => content?,
             };
             storage.write_log(name, &file, content.into())?;
@@ -101,13 +102,13 @@ impl<'a> Place<'a> {
         let later = self.spare.split_off(self.spare.len().min(REMOVED_AT_ONCE));
         let gone = std::mem::replace(&mut self.spare, later);
         if gone.iter().any(|file| storage.remove_log(name, file).is_err()) {
-            self.spare.clear(); // they go with old backups: not everybody lets us remove something
+            self.spare.clear(); // some destinations forbid removal; a prune removes them
         }
         Ok(())
     }
 }
 
-/// When something last came to a log.
+/// Returns when a file was last added to the archive.
 fn changed(log: &Path) -> io::Result<SystemTime> {
     let mut newest = fs::metadata(log)?.modified()?;
     for entry in fs::read_dir(log)? {
@@ -119,7 +120,8 @@ fn changed(log: &Path) -> io::Result<SystemTime> {
     Ok(newest)
 }
 
-/// Keeps the log complete in a place until it is `over`. Says once it is for the first time, and whenever that changes.
+/// Keeps the destination's copy of the archive complete until `stop` is set. Calls `report` with the first status and
+/// on every change.
 pub fn ship(order: &Shipping, over: &AtomicBool, clock: &dyn Clock, say: &mut dyn FnMut(Option<&Unsaved>)) {
     let mut place = Place::new(order);
     let (mut complete, mut seen, mut said, mut idle_at) = (today(), None, None, Duration::ZERO);
@@ -168,7 +170,7 @@ mod tests {
     use crate::storage::logs::put;
     use crate::testing::slow_to_list;
 
-    /// To a place with backups.
+    /// A shipping request for a destination that has a repository.
     fn order(log: &Path, there: &Path, from: u64) -> Shipping {
         fs::write(there.join("config"), "").unwrap();
         Shipping { log: log.to_owned(), name: "db".into(), site: Site::Directory(there.to_owned()), from: Timestamp(from), rate: None }
@@ -206,7 +208,7 @@ mod tests {
         let write = |n: u64| put(here.path(), &LogFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
         write(1);
         let blocked = there.path().join("wal");
-        fs::write(&blocked, "").unwrap(); // logs have a directory of this name
+        fs::write(&blocked, "").unwrap(); // blocks the WAL directory
         let (mut began, mut said) = (Vec::<Duration>::new(), Vec::new());
         let clock = Waited::new(|now| match (began.len(), storage.log("db").map_or(0, |files| files.len())) {
             (0, _) if now > Duration::from_secs(20) => {
@@ -257,7 +259,7 @@ mod tests {
             assert!(left - now_left <= REMOVED_AT_ONCE && now < Duration::from_secs(60), "{left} and then {now_left}");
             left = now_left;
             over.store(left == 2, Ordering::Relaxed);
-            fs::write(here.path().join(format!(".{}", now.as_secs())), "").unwrap(); // or nobody would look again
+            fs::write(here.path().join(format!(".{}", now.as_secs())), "").unwrap(); // triggers the next poll
         });
         ship(&order, &over, &clock, &mut |missing| assert!(missing.is_none()));
     }
@@ -270,7 +272,7 @@ mod tests {
         let mut place = Place::new(&order);
         place.storage = Some(slow_to_list(there.path(), move || {
             if !is_first.swap(false, Ordering::Relaxed) {
-                let _ = opened.lock().unwrap().recv(); // until the other end is dropped
+                let _ = opened.lock().unwrap().recv(); // blocks until the sender is dropped
             }
         }));
         let write = |n: u64| put(here.path(), &LogFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();

@@ -1,6 +1,7 @@
-//! What is said about a repository on another node: a head in MessagePack after its length, then the content it announces.
+//! Wire protocol for a repository on another node: a length-prefixed MessagePack header, then the content that it
+//! announces.
 //!
-//! The two ends are workers of two nodes, which may be a release apart. What lies between them passes on bytes.
+//! The peers are workers on two nodes, which may be one release apart. Everything in between only relays bytes.
 
 use std::io::{self, Read, Write};
 
@@ -12,20 +13,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, LogFile};
 
-/// Longest head.
+/// Maximum header size.
 const HEAD_MAX: usize = 64 << 10;
-/// Longest file, and longest listing: of some seven million files.
+/// Maximum size of a file or a listing (about seven million files).
 pub const CONTENT_MAX: u64 = 512 << 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ask {
     Create,
-    /// The content of the answer has an [`entry`] for each file.
+    /// The response's content has an [`entry`] for each file.
     List {
         kind: Kind,
     },
-    /// All of a file, or so many bytes from an offset on.
+    /// Reads a whole file, or the `(offset, length)` range in `part`.
     Read {
         kind: Kind,
         id: Id,
@@ -37,12 +38,12 @@ pub enum Ask {
         id: Id,
         length: u64,
     },
-    /// Of a lock. The keeper removes nothing else for anybody.
+    /// Removes a lock. The server refuses to remove other kinds.
     Remove {
         kind: Kind,
         id: Id,
     },
-    /// The files of a log of changes, as [`LogFile`]s in MessagePack.
+    /// Lists a WAL archive, as [`WalFile`]s in MessagePack.
     Log {
         name: String,
     },
@@ -50,7 +51,7 @@ pub enum Ask {
         name: String,
         file: LogFile,
     },
-    /// As many bytes follow as the file has.
+    /// The file's `size` bytes follow.
     WriteLog {
         name: String,
         file: LogFile,
@@ -70,7 +71,7 @@ pub enum Answer {
     },
 }
 
-/// What the other end does about a failure depends on it.
+/// The kind of a failure, which determines how the client reacts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Why {
@@ -97,14 +98,14 @@ impl Why {
     }
 }
 
-/// The id in hex, and the size.
+/// Size of a listing entry: the ID in hex and the file size.
 const ENTRY: usize = 72;
 
 pub fn entry(id: &Id, size: u64) -> Vec<u8> {
     [id.to_hex().as_bytes(), &size.to_le_bytes()].concat()
 }
 
-/// None: it is no listing.
+/// Parses a listing. Returns `None` if it is malformed.
 pub fn entries(listing: &[u8]) -> Option<Vec<(Id, u64)>> {
     let (entries, rest) = listing.as_chunks::<ENTRY>();
     let read = |entry: &[u8; ENTRY]| {
@@ -125,7 +126,7 @@ pub fn send(to: &mut impl Write, head: &impl Serialize, content: &[Bytes]) -> io
     to.flush()
 }
 
-/// None: the other end has left.
+/// Reads a header. Returns `None` if the peer has disconnected.
 pub fn head<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Option<T>> {
     let mut length = [0u8; 4];
     match from.read_exact(&mut length) {
@@ -141,7 +142,7 @@ pub fn head<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Option<T>> 
     codec::from_msgpack(&head).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
 }
 
-/// Costs what arrives, not what is announced.
+/// Reads `length` bytes. Memory is allocated as they arrive, not for the announced length.
 pub fn content(from: &mut impl Read, length: u64) -> io::Result<Bytes> {
     if length > CONTENT_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{length} bytes are more than {CONTENT_MAX}, the most at once")));

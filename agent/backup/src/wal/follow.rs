@@ -1,8 +1,9 @@
-//! Follows a server of PostgreSQL: it hands over whole files of its log only, each after a minute or when it is full. What it has written
-//! of the present one is taken part by part: pages that have changed, which say themselves where they belong.
+//! Captures the WAL segment that a PostgreSQL server is currently writing. The server only archives complete segments,
+//! after a minute or when they are full. In between, changed pages are archived in parts, and each page records its own
+//! position.
 //!
-//! The server is not asked, and never waits. A page that is just being written may be taken torn; then it is another one at the next look,
-//! and taken again.
+//! The server is never contacted or blocked. A page that is being written may be captured torn. It then differs at the
+//! next poll and is captured again.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher as _};
@@ -25,27 +26,29 @@ use crate::clock::{Clock, today};
 use crate::source::Top;
 use crate::storage::{LogFile, logs};
 
-/// What a copy in a container puts down is taken after so long.
+/// Interval at which the inbox of a containerized replica is emptied.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After so many parts all of a file is taken anew, and those can go. Without `archive_timeout` one may last for days.
+/// After this many parts the segment is captured again from its start, so that the parts can be removed. Without
+/// `archive_timeout`, a segment may last for days.
 const PARTS_MAX: u32 = 500;
 
-/// The present file, as far as it was taken.
+/// Capture progress in the current segment.
 #[derive(Default)]
 struct Taken {
-    /// In the log, without an ending.
+    /// Path in the archive, without a suffix.
     path: String,
-    /// Whom its parts are sealed for: all with one key, as none is of use without those before.
+    /// Recipient of the parts. All must use one key, because each is useless without the earlier ones.
     recipient: String,
-    /// From this byte on it may have changed since: sums of its pages as they were.
+    /// Offset from which the segment may have changed. `sums` has the hashes of the captured pages from there on.
     from: u64,
     sums: Vec<u64>,
-    /// Since it was taken from its beginning.
+    /// Number of parts since the segment was captured from its start.
     parts: u32,
     at: Timestamp,
 }
 
-/// Sums of the pages from a byte on, as far as the server has written them. Behind that is what was there before, from elsewhere in the log.
+/// Hashes the pages from offset `from` up to the last one that the server has written. Later pages are left over from a
+/// recycled segment.
 fn sums(file: &File, head: &FileHead, from: u64) -> io::Result<Vec<u64>> {
     let (mut sums, mut page) = (Vec::new(), [0; PAGE]);
     for at in (from..u64::from(head.size)).step_by(PAGE) {
@@ -64,10 +67,10 @@ fn sums(file: &File, head: &FileHead, from: u64) -> io::Result<Vec<u64>> {
 }
 
 impl Taken {
-    /// Takes what is new of the file that a server writes, if any is. `data` is its directory in a volume.
+    /// Archives the new pages of the current segment, if any. `data` is the server's data directory within a volume.
     fn take(&mut self, log: &Path, top: &Top, data: &Path) -> io::Result<()> {
         let Some(recipient) = recipient(log)? else {
-            self.path.clear(); // it begins with the next backup, and the file with its first page
+            self.path.clear(); // archiving starts with the next backup, at the segment's first page
             return Ok(());
         };
         let Some(name) = written_last(top, data)? else { return Ok(()) };
@@ -80,14 +83,14 @@ impl Taken {
         }
         let path = format!("{}/{name}", head.system);
         if log.join(format!("{path}{SEALED}")).exists() {
-            return Ok(()); // it was handed over, and the next one is not begun
+            return Ok(()); // already archived, and the next segment has not begun
         }
         if (&path, &recipient) != (&self.path, &self.recipient) {
-            // Of the first one another worker may have taken parts.
+            // A previous worker may have captured parts of the first segment.
             let at = if self.path.is_empty() { self.at.max(last_part(log, &path)?) } else { self.at };
             *self = Taken { path, recipient, at, ..Taken::default() };
         }
-        // All that was written until then is in the part: a backup from before it has no more.
+        // The part holds everything written until this time, so an earlier backup holds nothing more.
         let at = today();
         let sums = sums(&file, &head, self.from)?;
         let same = sums.iter().zip(&self.sums).take_while(|(now, before)| now == before).count();
@@ -98,7 +101,8 @@ impl Taken {
             (self.from, self.sums, self.parts) = (0, vec![], 0);
             return self.take(log, top, data);
         }
-        // The last page that was known may have been read right before it was filled, and the one behind it right after that.
+        // Capture the last known page again: it may have been read just before it was filled, and its successor just
+        // after.
         let same = same.min(self.sums.len().saturating_sub(1));
         let page = PAGE as u64;
         let (from, length) = (self.from + same as u64 * page, (sums.len() - same) as u64 * page);
@@ -116,7 +120,7 @@ impl Taken {
     }
 }
 
-/// The data directory of the first server in these volumes.
+/// Finds the data directory of the first server in the volumes.
 fn find(order: &Watching) -> io::Result<Option<(Top, PathBuf)>> {
     for volume in order.volumes.iter().filter(|volume| volume.path.is_dir()) {
         if let Some(data) = data_dir(&volume.path, 0)?.first() {
@@ -127,18 +131,19 @@ fn find(order: &Watching) -> io::Result<Option<(Top, PathBuf)>> {
     Ok(None)
 }
 
-/// Takes what a copy in a container has put down.
+/// Archives the files that a containerized replica has put in the inbox.
 fn empty_inbox(order: &Watching, top: &Top, data: &Path) -> io::Result<()> {
     let Some(inbox) = &order.inbox else { return Ok(()) };
     let is_whole = |file: fs::DirEntry| !file.file_name().to_string_lossy().starts_with('.');
     if !fs::read_dir(inbox).is_ok_and(|mut files| files.any(|file| file.is_ok_and(is_whole))) {
-        return Ok(()); // as mostly
+        return Ok(()); // the common case
     }
     let system = system(&read(top, &data.join(CONTROL))?).unwrap_or(0);
     take(&Taking { inbox: Some(inbox.clone()), volumes: vec![], log: order.log.clone(), system, clear_before: None }).map(drop)
 }
 
-/// Follows the server of a workload until it is `over`. Says what could be lost once something could, and when that is over.
+/// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
+/// ends.
 pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut dyn FnMut(Option<&Unsaved>)) {
     let (mut server, mut taken, mut kept, mut said) = (None, Taken::default(), today(), false);
     let mut keep_at = clock.now();
@@ -147,7 +152,7 @@ pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut 
         let is_due = is_over || clock.now() >= keep_at;
         let mut look = || -> io::Result<()> {
             if server.is_none() && is_due {
-                server = find(order)?; // else it is not made yet
+                server = find(order)?; // `None` until the data directory exists
             }
             let Some((top, data)) = &server else { return Ok(()) };
             empty_inbox(order, top, data)?;
@@ -159,7 +164,7 @@ pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut 
                 None
             }
             Err(error) => {
-                server = None; // it may be elsewhere by now
+                server = None; // the data directory may have moved
                 Some(Unsaved { since: kept, why: format!("what its database writes cannot be kept: {error}") })
             }
         };
@@ -202,7 +207,7 @@ mod tests {
         page
     }
 
-    /// The directory of a server, and the file of its log that it writes.
+    /// Creates a server's data directory and returns its current WAL segment.
     fn server(data: &Path) -> File {
         for dir in ["global", "pg_wal"] {
             fs::create_dir_all(data.join(dir)).unwrap();
@@ -222,9 +227,9 @@ mod tests {
         let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), Key::generate());
         let file = server(&data);
         open_for(&log, &key.recipient()).unwrap();
-        write(&file, 2 * SIZE, 0..PAGES, 9); // it was another one
+        write(&file, 2 * SIZE, 0..PAGES, 9); // a recycled segment
         write(&file, 5 * SIZE, 0..3, 1);
-        // At last a page is seen before the rest of it comes, and the next one after that.
+        // Finally a page is seen before it is complete, and the next page after that.
         let (mut end, mut steps) = (3 * PAGE, vec![(4..6, 5), (5..6, 4), (4..5, 3), (2..5, 2)]);
         let taken = || {
             let mut files = Log::read(&log, None).unwrap().files(7);
@@ -262,7 +267,7 @@ mod tests {
         assert!(names.len() == 5 && names[0].contains(UNFINISHED), "nothing is taken while nothing is written: {names:?}");
         assert!(names[1].ends_with("-2") && names[2].ends_with("-4"), "only pages that have changed: {names:?}");
 
-        // It was restored, and has of this file what its backup had.
+        // A restored server has only the backup's version of this segment.
         fs::write(data.join(SIGNAL), "").unwrap();
         follow(&order, &over, &Waited::new(|_| ()), &mut |unsaved| panic!("{unsaved:?}"));
         assert_eq!(taken().len(), 5, "it would take the place of what the log has");
@@ -286,7 +291,7 @@ mod tests {
         assert_eq!((files.len(), content.len()), (2, 5 * PAGE));
     }
 
-    /// How many parts there are, and how many pages the last one has.
+    /// Returns the number of parts and the number of pages in the last one.
     fn parts(log: &Path, key: &Key) -> (usize, usize) {
         let (read, mut content) = (Log::read(log, None).unwrap(), Vec::new());
         let files = read.files(7);

@@ -1,8 +1,8 @@
-//! The log of changes that a database writes, kept from one backup to the next.
+//! WAL archiving: keeps a database's changes from one backup to the next.
 //!
-//! How it lies in its directory: [`optimus_common::wal`]. A file opens without us: `age -d -i KEY FILE | zstd -d`. The key is in
-//! the repository of the backups that the log continues, in a snapshot of its own ([`KEY_TAG`]): whoever can restore those
-//! can read the log, and a host at rest cannot.
+//! [`optimus_common::wal`] describes the directory layout. A file can be decrypted without Optimus: `age -d -i KEY FILE
+//! | zstd -d`. The key is in the repository of the backups that the archive continues, in a snapshot of its own
+//! ([`KEY_TAG`]). Anyone who can restore those backups can read the archive, but the host's disk alone is not enough.
 
 pub mod follow;
 pub mod push;
@@ -24,19 +24,19 @@ use optimus_common::wal::{RECIPIENT, RESTORED, SEALED, UNDONE};
 
 use crate::storage::{LogFile, Storage, logs};
 
-/// The tag of the snapshot that holds the key, and where it is in there.
+/// Tag of the snapshot that holds the key. `KEY_DIR` and `KEY_FILE` give its path in the snapshot.
 pub const KEY_TAG: &str = "wal-key";
 pub const KEY_DIR: &str = "wal-key";
 pub const KEY_FILE: &str = "key.txt";
-/// What changes in a database is in its log after so long at most.
+/// Maximum delay until a database change is archived.
 pub const KEEP_EVERY: Duration = Duration::from_secs(7);
-/// Fast: a database waits for it when it writes much.
+/// A fast zstd level, because a busy database waits for archiving.
 const LEVEL: i32 = 3;
 
-/// Compresses and seals what `content` gives.
+/// Compresses `content` and encrypts it for an age recipient.
 ///
 /// # Errors
-/// When one side fails, or the recipient is none.
+/// Fails on an I/O error or an invalid recipient.
 pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
     let recipient: Recipient = recipient.trim().parse().map_err(|why| io::Error::other(format!("no recipient of age: {why}")))?;
     let to = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient)).map_err(io::Error::other)?;
@@ -47,7 +47,7 @@ pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io:
     Ok(())
 }
 
-/// What opens the files of a log. Several, where two hosts began one at the same time.
+/// The age identities that decrypt a WAL archive. There are several if two hosts created a key at the same time.
 pub struct Key(Vec<Identity>);
 
 impl Key {
@@ -55,14 +55,14 @@ impl Key {
         Key(vec![Identity::generate()])
     }
 
-    /// From texts as [`Key::text`] gives them, one after the other.
+    /// Parses one or more concatenated outputs of [`WalKey::text`].
     pub fn parse(text: &str) -> Option<Self> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let all = lines.map(|line| line.parse().ok()).collect::<Option<Vec<_>>>()?;
         (!all.is_empty()).then_some(Key(all))
     }
 
-    /// A file for `age -i`.
+    /// Formats the key as an identity file for `age -i`.
     pub fn text(&self) -> SecretString {
         let mut text = "# opens the files of wal/: age -d -i THIS FILE | zstd -d\n".to_owned();
         for identity in &self.0 {
@@ -72,15 +72,15 @@ impl Key {
         text.into()
     }
 
-    /// Whom new files are sealed for.
+    /// Returns the public key for which new files are encrypted.
     pub fn recipient(&self) -> String {
         self.0.first().map(|identity| identity.to_public().to_string()).unwrap_or_default()
     }
 
-    /// The content of a sealed file.
+    /// Opens an encrypted file for reading.
     ///
     /// # Errors
-    /// When it is of another key, or damaged.
+    /// Fails if the file is damaged or was encrypted for another key.
     pub fn open(&self, path: &Path) -> io::Result<impl Read + use<>> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let sealed =
@@ -90,17 +90,18 @@ impl Key {
     }
 }
 
-/// One file of the log of a database.
+/// One archived file of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Logged {
-    /// As the database calls it.
+    /// The database's own name for the file.
     pub name: String,
-    /// When it came.
+    /// Time of archiving.
     pub at: Timestamp,
     file: LogFile,
 }
 
-/// A log as a restore reads it: what is in a directory, and what else is beside the repository. That is brought when it is read.
+/// A WAL archive as a restore sees it: the local files, plus those beside the repository, which are downloaded on
+/// demand.
 #[derive(Debug)]
 pub struct Log {
     dir: PathBuf,
@@ -116,10 +117,10 @@ struct Far {
 }
 
 impl Log {
-    /// `far`: the storage of the repository, and the name of the log there.
+    /// Lists an archive. `remote` is the repository's storage and the archive's name there.
     ///
     /// # Errors
-    /// When not all files can be listed.
+    /// Fails if the listing would be incomplete.
     pub fn read(dir: &Path, far: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
         let here = logs::list(dir)?;
         let bring = |(storage, name): (Arc<dyn Storage>, String)| {
@@ -135,7 +136,7 @@ impl Log {
         self.here.iter().chain(self.far.iter().flat_map(|far| far.files.values()))
     }
 
-    /// The files of one database, by name.
+    /// Returns the files of one database, sorted by name.
     pub fn files(&self, system: u64) -> Vec<Logged> {
         let of = |file: &LogFile| {
             let name = file.path.strip_prefix(&format!("{system}/"))?.strip_suffix(SEALED)?.to_owned();
@@ -146,34 +147,34 @@ impl Log {
         found
     }
 
-    /// The databases there is anything of.
+    /// Returns the IDs of all databases in the archive.
     pub fn systems(&self) -> BTreeSet<u64> {
         self.all().filter_map(|file| file.path.split_once('/')?.0.parse().ok()).collect()
     }
 
-    /// When the data went back to an earlier moment.
+    /// Returns the times at which an earlier state was restored.
     pub fn restores(&self) -> Vec<Timestamp> {
         self.noted(RESTORED).map(|(_, at)| at).collect()
     }
 
-    /// From when to when it was what a restore had made of it, before that was undone.
+    /// Returns the start and end time of each restore that was later undone.
     pub fn undone(&self) -> Vec<(Timestamp, Timestamp)> {
         let of = |(number, to)| Some((self.noted(RESTORED).find(|(restore, _)| *restore == number)?.1, to));
         self.noted(UNDONE).filter_map(of).collect()
     }
 
-    /// Notes of a kind, with the numbers of the restores.
+    /// Returns the marker files of one kind, as restore number and time.
     fn noted(&self, kind: &'static str) -> impl Iterator<Item = (&str, Timestamp)> {
         self.all().filter_map(move |file| Some((file.path.strip_prefix(kind)?, file.at)))
     }
 
-    /// The content of a file.
+    /// Opens a file for reading, downloading it first if necessary.
     ///
     /// # Errors
-    /// When it cannot be had, is of another key, or damaged.
+    /// Fails if the file is unavailable, damaged or encrypted for another key.
     pub fn open(&self, key: &Key, file: &Logged) -> io::Result<impl Read + use<>> {
         if let Some(far) = &self.far {
-            // With its sum: if this directory goes on as the log, the file is known there.
+            // Download the checksum too, so that the file is recognized if archiving continues in this directory.
             let sum = file.file.path.replace(SEALED, ".sha256");
             for file in [sum, file.file.path.clone()].iter().filter_map(|path| far.files.get(path)) {
                 if !self.dir.join(&file.path).exists() {
@@ -185,7 +186,7 @@ impl Log {
     }
 }
 
-/// Whom a log is sealed for. None: there is no backup that it would continue.
+/// Returns the archive's age recipient. `None` if there is no backup for the archive to continue.
 pub(crate) fn recipient(log: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(log.join(RECIPIENT)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -193,7 +194,7 @@ pub(crate) fn recipient(log: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Writes whom the log is sealed for. From then on it is kept.
+/// Writes the archive's recipient, which enables archiving.
 pub(crate) fn open_for(dir: &Path, recipient: &str) -> io::Result<()> {
     let path = dir.join(RECIPIENT);
     if fs::read_to_string(&path).is_ok_and(|known| known.trim() == recipient) {

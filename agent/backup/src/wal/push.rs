@@ -1,4 +1,4 @@
-//! Hands a file of a log to the agent of this copy. The other side of it is in the agent.
+//! Client that pushes a WAL file to the replica's agent for archiving. The server side is in the agent.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write};
@@ -12,17 +12,17 @@ use sha2::{Digest as _, Sha256};
 use super::recovery::{CONTROL, system};
 use super::seal;
 
-/// Longest silence of the agent. It may have to wait for its disk.
+/// Read and write timeout. The agent may have to wait for its disk.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// Offers the file and sends it if it is wanted; what became of it.
+/// Offers the file to the agent and sends it if the agent wants it. Returns the agent's final reply.
 ///
 /// # Errors
-/// When it cannot be read, or the agent not be reached.
+/// Fails if the file cannot be read or the agent is unreachable.
 pub fn push(socket: &Path, path: &Path) -> io::Result<Answer> {
     let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(|error| named(path, error))?;
-    // `pg_wal/FILE`, as the server says it, from its data directory.
+    // The server passes `pg_wal/FILE`, relative to its data directory.
     let control = path.parent().and_then(Path::parent).unwrap_or(Path::new("")).join(CONTROL);
     let control = fs::read(&control).map_err(|error| named(&control, error))?;
     let system = system(&control).ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
@@ -58,14 +58,14 @@ fn read(answers: &mut BufReader<UnixStream>) -> io::Result<Answer> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Says how long each piece is. The buffer before it makes them long.
+/// Writes length-prefixed chunks. A buffer in front of it keeps the chunks large.
 struct Pieces(UnixStream);
 
 impl Write for Pieces {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(PIECE_MAX)];
         if !piece.is_empty() {
-            self.0.write_all(&(piece.len() as u32).to_le_bytes())?; // bounded above
+            self.0.write_all(&(piece.len() as u32).to_le_bytes())?; // at most `PIECE_MAX`
             self.0.write_all(piece)?;
         }
         Ok(piece.len())

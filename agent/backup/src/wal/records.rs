@@ -1,29 +1,29 @@
-//! Finds out of PostgreSQL's log when transactions ended. Pure.
+//! Extracts transaction end times from PostgreSQL's WAL. Does no I/O.
 //!
-//! Of a record only its head is looked at: a length, whose it is, and for the end of a transaction its time. The log is
-//! pages, each with a head of its own; a record may go on over any number of them, also into the next file. The form is
-//! that of PostgreSQL 9.5 and later (`access/xlogrecord.h`, `xlog_internal.h`).
+//! Only the start of each record is parsed: its length, its resource manager and, if it ends a transaction, the time.
+//! The WAL consists of pages with their own headers, and a record may span any number of pages and continue in the next
+//! segment. This is the format of PostgreSQL 9.5 and later (`access/xlogrecord.h`, `xlog_internal.h`).
 
 use optimus_common::time::Timestamp;
 
-/// How PostgreSQL is built unless somebody wants it otherwise.
+/// PostgreSQL's default WAL page size.
 pub const PAGE: usize = 8192;
 const PAGE_HEAD: usize = 24;
-/// Of the first page of a file.
+/// Header length of a segment's first page.
 pub const FILE_HEAD: usize = 40;
 const RECORD_HEAD: usize = 24;
-/// As much of a record as is looked at.
+/// Bytes parsed at the start of each record.
 const LOOKED_AT: usize = 64;
-/// Flags of a page.
+/// Page flags: the page continues a record, or is the first of its segment.
 const GOES_ON: u16 = 1;
 const IS_FIRST: u16 = 2;
-/// The resource manager of transactions, and which of its records end one: commit, abort, and both of prepared ones.
+/// ID of the transaction resource manager. `XACT_END_TYPES` lists its commit and abort records, plain and prepared.
 const TRANSACTIONS: u8 = 1;
 const ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
-/// 2000-01-01, from which PostgreSQL counts.
+/// PostgreSQL's epoch, 2000-01-01, in Unix microseconds.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
-/// A moment as exact as the log has it, in microseconds since 1970.
+/// A time at the WAL's precision, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub i64);
 
@@ -36,15 +36,15 @@ impl Moment {
     }
 }
 
-/// What the first page of a file says of it.
+/// The header on a segment's first page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileHead {
     pub timeline: u32,
-    /// The number of the database.
+    /// The database's system identifier.
     pub system: u64,
-    /// Where in the log it begins.
+    /// WAL position (LSN) at which the segment starts.
     pub position: u64,
-    /// Size of each file.
+    /// Segment size in bytes.
     pub size: u32,
     pub page: u32,
 }
@@ -54,7 +54,7 @@ fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 }
 
 impl FileHead {
-    /// None: no file of a log begins like this.
+    /// Returns `None` if `page` is not the start of a segment.
     pub fn read(page: &[u8]) -> Option<Self> {
         if u16::from_le_bytes(number(page, 2)?) & IS_FIRST == 0 {
             return None;
@@ -66,23 +66,24 @@ impl FileHead {
     }
 }
 
-/// Where in the log a page is. None: it was never written.
+/// Returns a page's WAL position, or `None` if the page was never written.
 pub fn position(page: &[u8]) -> Option<u64> {
     let is_written = number::<2>(page, 0)? != [0, 0];
     number(page, 8).filter(|_| is_written).map(u64::from_le_bytes)
 }
 
-/// Reads pages one after the other.
+/// Parses consecutive WAL pages.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// Bytes of the present record that are still to come.
+    /// Bytes of the current record that are still to come.
     left: usize,
-    /// Its beginning; none if that was on a page we did not see.
+    /// Start of the current record. `None` if it began on a page that was not read.
     head: Option<Vec<u8>>,
 }
 
 impl Reader {
-    /// Tells the end of each transaction that is complete with this page. False: nothing more is in this file.
+    /// Parses one page and calls `ended` for each transaction end completed in it. Returns false if the segment has no
+    /// more records.
     pub fn page(&mut self, page: &[u8], ended: &mut dyn FnMut(Moment)) -> bool {
         let Some((flags, rest)) = number(page, 2).map(u16::from_le_bytes).zip(number(page, 16).map(u32::from_le_bytes)) else {
             return false;
@@ -91,7 +92,7 @@ impl Reader {
             return false; // never written
         }
         if flags & GOES_ON == 0 {
-            self.left = 0; // it was broken off by a crash
+            self.left = 0; // the record was cut off by a crash
         } else if self.left != rest as usize {
             (self.left, self.head) = (rest as usize, None);
         }
@@ -114,26 +115,26 @@ impl Reader {
             }
             let Some(length) = number(page, at).map(u32::from_le_bytes) else { return true };
             if (length as usize) < RECORD_HEAD {
-                return false; // zeros: the file was ended early
+                return false; // zeros: the segment was switched early
             }
             (self.left, self.head) = (length as usize, Some(Vec::with_capacity(LOOKED_AT)));
         }
     }
 }
 
-/// The time in a record, if it ends a transaction.
+/// Returns the record's time if it ends a transaction.
 fn end_of_transaction(record: &[u8]) -> Option<Moment> {
     if *record.get(17)? != TRANSACTIONS || !ENDS.contains(&(record[16] & 0x70)) {
         return None;
     }
     let mut at = RECORD_HEAD;
-    // Heads of parts come before the parts; the last one is that of the data proper, short or long.
+    // Block headers precede the data. The last one is the main data header, short or long.
     loop {
         at += match *record.get(at)? {
             255 => break at += 2,
             254 => break at += 5,
-            253 => 3, // where it was replicated from
-            252 => 5, // whose part it is
+            253 => 3, // replication origin
+            252 => 5, // top-level transaction ID
             _ => return None,
         };
     }
@@ -158,7 +159,7 @@ mod tests {
         record
     }
 
-    /// Lays records out on pages as PostgreSQL does.
+    /// Lays out records on pages as PostgreSQL does.
     fn pages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let new = |first: bool, rest: usize| {
             let mut page = vec![0; if first { FILE_HEAD } else { PAGE_HEAD }];
@@ -201,16 +202,16 @@ mod tests {
     fn ends_of_transactions_are_found_wherever_they_lie() {
         let records = [
             record(TRANSACTIONS, 0x00, 1, 0),
-            record(10, 0x00, 99, 30_000), // somebody else's, over several pages
+            record(10, 0x00, 99, 30_000), // another resource manager, spanning several pages
             record(TRANSACTIONS, 0xA0, 2, 0),
-            record(TRANSACTIONS, 0x50, 98, 3), // says which are parts of it
+            record(TRANSACTIONS, 0x50, 98, 3), // subtransaction assignment
             record(TRANSACTIONS, 0x30, 3, 20_001),
             record(TRANSACTIONS, 0x00, 4, 0),
         ];
         let pages = pages(&records);
         assert!(pages.len() > 6);
         assert_eq!(found(&mut Reader::default(), &pages), [1, 2, 3, 4]);
-        // Begun in the middle of a record, the others are found all the same.
+        // Starting in the middle of a record still finds the later ones.
         assert_eq!(found(&mut Reader::default(), &pages[2..]), [2, 3, 4]);
     }
 

@@ -1,11 +1,11 @@
-//! Makes PostgreSQL go on from a restored backup to a moment after it.
+//! Point-in-time recovery for PostgreSQL: prepares a restored data directory to replay WAL up to a target time.
 //!
-//! A backup is of one moment, so the server recovers from it as after a power cut. What it needs beyond that is put into its
-//! data directory: the files of the log from there on, and settings that say where to stop. They are read here first: a
-//! server told to stop at a moment that its log never comes to refuses to start.
+//! A backup is a snapshot of one instant, so the server recovers from it as after a power failure. The WAL segments
+//! from then on, and settings that say where to stop, are put into its data directory. The segments are scanned here
+//! first, because a server refuses to start if its WAL never reaches the target.
 //!
-//! Each recovery begins a new timeline, also one that goes on to no later moment: the files the server writes from then on
-//! have names of their own and never meet those of the history that was left.
+//! Every recovery starts a new timeline, even if it replays nothing. New segments then have their own names and never
+//! collide with those of the abandoned history.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -22,20 +22,20 @@ use super::take::read;
 use super::{Key, Log, Logged};
 use crate::source::Top;
 
-/// Where the server finds the files, in its data directory. It removes them when it is done.
+/// Directory for the WAL files, inside the data directory. The server removes it after recovery.
 const FILES: &str = "optimus_wal";
-/// What the server reads last of its settings.
+/// The configuration file that the server reads last.
 const SETTINGS: &str = "postgresql.auto.conf";
-/// It is there until the server has begun a history of its own.
+/// Exists until the server has started its new timeline.
 pub(super) const SIGNAL: &str = "recovery.signal";
 const LOCK: &str = "postmaster.pid";
-/// With it, and this one beside, a directory is one of a server.
+/// A directory that has this file and [`VERSION`] is a data directory.
 pub const CONTROL: &str = "global/pg_control";
 pub const VERSION: &str = "PG_VERSION";
-/// How deep in a volume a data directory may be.
+/// Maximum depth of a data directory in a volume.
 pub const DEPTH_MAX: usize = 4;
 
-/// A file of the log with changes in it: whose history it is of, and its place there.
+/// Identifies a WAL segment by its number and timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Segment {
     number: u64,
@@ -43,24 +43,25 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// From its name: three numbers of eight digits. The others are of other kinds.
+    /// Parses a segment name: three numbers of eight hex digits. Returns `None` for other kinds of file.
     fn of(name: &str, size: u32) -> Option<Self> {
         let part = |n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
         let (timeline, high, low) = (part(0)?, part(1)?, part(2)?);
         (name.len() == 24).then(|| Segment { timeline, number: u64::from(high) * ((1 << 32) / u64::from(size)) + u64::from(low) })
     }
 
-    /// The same of a file that the server has written. Those of the past wait under names of the future until they are written anew.
+    /// Like `parse`, but only for a segment that the server has written. Recycled segments have future names and old
+    /// contents.
     pub(super) fn written(name: &str, head: FileHead) -> Option<Self> {
         let segment = Segment::of(name, head.size)?;
         (head.position == segment.number * u64::from(head.size) && head.timeline <= segment.timeline).then_some(segment)
     }
 }
 
-/// From which file on a timeline counts. Newest first.
+/// Timelines with the segment number at which each starts, newest first.
 type Lineage = Vec<(u32, u64)>;
 
-/// The history of a timeline, from the file that PostgreSQL writes: `1 0/3000158 reason`, a line for each that it comes from.
+/// Parses a timeline's history file, which has a line such as `1 0/3000158 reason` for each ancestor.
 fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
     let mut begins = 0;
     let mut lineage = Vec::new();
@@ -79,8 +80,8 @@ fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
     lineage
 }
 
-/// The files to read, one after the other: `start` and those after it, each of the history that was the present one there. And
-/// the number of the first that is missing, if there are later ones.
+/// Returns the consecutive segments from `start` on, each from the timeline that was current at that position. Also
+/// returns the number of the first missing segment, if later ones exist.
 fn chain<'a>(files: &'a [Logged], lineage: &Lineage, start: Segment, size: u32) -> (Vec<&'a Logged>, Option<u64>) {
     let known: BTreeMap<Segment, &Logged> = files.iter().filter_map(|file| Some((Segment::of(&file.name, size)?, file))).collect();
     let present =
@@ -91,20 +92,20 @@ fn chain<'a>(files: &'a [Logged], lineage: &Lineage, start: Segment, size: u32) 
     (chosen, later.then_some(missing))
 }
 
-/// What was taken of the file with this number before it was whole, in order; and the name that it would have had. None: a backup of
-/// `from` has as much of it, or more.
+/// Returns the name of the incomplete segment `number` and its captured parts, in order. `None` if a backup made at
+/// `from` already has at least as much of it.
 fn parts<'a>(files: &'a [Logged], lineage: &Lineage, number: u64, size: u32, from: Timestamp) -> Option<(&'a str, Vec<&'a Logged>)> {
     let (timeline, _) = *lineage.iter().find(|(_, begins)| *begins <= number)?;
     let is_part = |file: &&Logged| part_of(&file.name).and_then(|name| Segment::of(name, size)) == Some(Segment { number, timeline });
     let mut parts: Vec<&Logged> = files.iter().filter(is_part).collect();
     parts.sort_by_key(|file| file.at);
     let last = parts.last().copied().filter(|last| last.at > from)?;
-    // One that begins with the first page has all that was taken before it, and that may be sealed for somebody else.
+    // A part that starts at the first page supersedes all earlier ones, which may be encrypted for another key.
     let first = parts.iter().rposition(|file| file.name.contains(UNFINISHED))?;
     Some((part_of(&last.name)?, parts.split_off(first)))
 }
 
-/// Makes `file` the one of the log that begins at `begins`, as far as these parts of it go.
+/// Assembles in `file` the segment that starts at WAL position `begins`, as far as `parts` cover it.
 pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64, size: u32, file: &File) -> io::Result<()> {
     let mut page = [0; PAGE];
     file.set_len(size.into())?;
@@ -115,7 +116,7 @@ pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64,
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
                 done => done?,
             }
-            // Behind what was written is what was there before.
+            // Pages past the written ones are left over from a recycled segment.
             let at = position(&page).and_then(|at| at.checked_sub(begins)).filter(|at| *at < u64::from(size));
             let Some(at) = at else { break };
             file.write_all_at(&page, at)?;
@@ -124,8 +125,8 @@ pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64,
     Ok(())
 }
 
-/// The timeline that was the present one at `until`. Each begins with the restore that came before its history. Those of restores
-/// that were undone, from one moment to another, never were.
+/// Returns the timeline that was current at `until`. Each timeline starts at the restore that preceded its history
+/// file. Timelines of restores that were undone (the ranges in `undone`) are ignored.
 fn present_at(files: &[Logged], restores: &[Timestamp], undone: &[(Timestamp, Timestamp)], of_backup: u32, until: Timestamp) -> u32 {
     let history = |file: &Logged| file.name.strip_suffix(".history").and_then(|id| u32::from_str_radix(id, 16).ok());
     let begins = |file: &Logged| restores.iter().copied().filter(|at| *at <= file.at).max().unwrap_or(file.at);
@@ -133,7 +134,8 @@ fn present_at(files: &[Logged], restores: &[Timestamp], undone: &[(Timestamp, Ti
     files.iter().filter(lasted).filter(|file| begins(file) <= until).filter_map(history).fold(of_backup, u32::max)
 }
 
-/// Reads a file of the log to its end, and notes the last transaction that ended until then and the first that did later.
+/// Reads a segment to its end, writing it to `copy`. Records in `reached` the last transaction end up to `until` and
+/// the first one after it.
 fn look(content: &mut dyn Read, reader: &mut Reader, until: Moment, reached: &mut Reached, copy: &mut dyn io::Write) -> io::Result<()> {
     let mut page = vec![0; PAGE];
     let mut more = true;
@@ -160,20 +162,20 @@ fn look(content: &mut dyn Read, reader: &mut Reader, until: Moment, reached: &mu
     }
 }
 
-/// The number of a database, from the beginning of its `global/pg_control`.
+/// Reads the system identifier from the start of `global/pg_control`.
 pub fn system(control: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*control.first_chunk()?))
 }
 
-/// What a restore to `until` would come to, without one: `from` is when the backup was made.
+/// Computes the result of a restore to `until` without running it. `from` is the time of the backup.
 ///
 /// # Errors
-/// When the log cannot be read.
+/// Fails if the archive cannot be read.
 pub fn preview(log: &Log, system: u64, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
     let mut files: Vec<Logged> = log.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
     files.sort_by_key(|file| file.at);
     let mut reached = Reached::default();
-    // What came before the moment holds nothing of after it.
+    // A segment archived before the target time holds nothing after it.
     let around = files.partition_point(|file| file.at < until).saturating_sub(1);
     let (before, after) = files.split_at(around);
     let mut reader = Reader::default();
@@ -195,7 +197,7 @@ pub fn preview(log: &Log, system: u64, key: &Key, from: Timestamp, until: Timest
     Ok(reached)
 }
 
-/// The data directories of servers below `dir`.
+/// Finds the PostgreSQL data directories below `dir`.
 pub(super) fn data_dir(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     if dir.join(VERSION).is_file() && dir.join(CONTROL).is_file() {
         return Ok(vec![dir.to_owned()]);
@@ -212,7 +214,7 @@ pub(super) fn data_dir(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The file the server was writing when it was backed up, and how large each of them is.
+/// Returns the segment that the server was writing at backup time, and the segment size.
 fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     let dir = data.join("pg_wal");
     if !fs::symlink_metadata(&dir)?.is_dir() {
@@ -237,10 +239,11 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     newest.ok_or_else(|| io::Error::other("there is no log in its pg_wal"))
 }
 
-/// Makes what was restored below `target` recover up to `until` when it is started. `from` is when the backup was made.
+/// Prepares the data restored below `target` to recover up to `until` on its next start. `from` is the time of the
+/// backup.
 ///
 /// # Errors
-/// When there is no data directory, or the log cannot be read.
+/// Fails if there is no data directory or the archive cannot be read.
 pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
     let data = match <[PathBuf; 1]>::try_from(data_dir(target, 0)?) {
         Ok([data]) => data,
@@ -254,7 +257,8 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     let timeline = present_at(&files, &log.restores(), &log.undone(), start.timeline, until);
     let (top, mut histories) = (Top::new(&data)?, BTreeMap::new());
     for file in files.iter().filter(|file| file.name.ends_with(".history")) {
-        // The server has those of before its backup. In the log they may be sealed for where backups went then.
+        // The backup has the history files from before it. The archived ones may be encrypted for an earlier
+        // destination.
         let text = read(&top, &Path::new("pg_wal").join(&file.name)).or_else(|_| {
             let mut text = Vec::new();
             log.open(key, file)?.read_to_end(&mut text).map(|_| text)
@@ -268,14 +272,14 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     let last = if missing.is_none() { parts(&files, &lineage, after, size, from) } else { None };
 
     let meta = fs::metadata(&data)?;
-    // Only root gives files away.
+    // Only root can change the owner.
     let is_root = rustix::process::geteuid().is_root();
     let own = |path: &Path| if is_root { lchown(path, Some(meta.uid()), Some(meta.gid())) } else { Ok(()) };
     let remove = |path: PathBuf| match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
-    // It names the process that was backed up. If that still runs, this one would not start.
+    // The lock file names the process that was backed up. If that still runs, the restored server would not start.
     remove(data.join(LOCK))?;
     let create = |name: &str| OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(data.join(name));
     let dir = data.join(FILES);
@@ -315,11 +319,11 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
         };
         reached.missing = missing.map(name);
     }
-    // The server would hand over again what the log has, and of the last file less than it had when it was whole.
+    // Mark archived segments as done. The server would otherwise archive them again, the last one in a shorter version.
     let status = data.join("pg_wal/archive_status");
     for dir in [data.join("pg_wal"), status.clone()] {
         if fs::symlink_metadata(&dir).is_ok_and(|meta| meta.is_symlink()) {
-            // We write as root, and the data is the workload's.
+            // This process writes as root, and the workload controls the data.
             return Err(io::Error::other(format!("{} is a link", dir.display())));
         }
     }
@@ -343,9 +347,9 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     Ok(reached)
 }
 
-/// Without a moment: to the end of what there is.
+/// Renders the recovery settings. Without `until`, recovery runs to the end of the WAL.
 fn recovery_settings(timeline: u32, until: Option<Timestamp>) -> String {
-    // Names of time zones, `Z` too, are not known yet when the server reads this.
+    // The server reads this before it knows time zone names, including `Z`.
     let until = until.map(|until| until.to_string().replace('T', " ").replace('Z', "+00")).unwrap_or_default();
     format!(
         "\n# How a restore by Optimus goes on; of no effect once it is over.\n\
@@ -397,10 +401,10 @@ mod tests {
         assert!(recovery_settings(2, None).contains("recovery_target_time = ''\n"));
     }
 
-    /// The file that the server wrote last.
+    /// The segment that the server wrote last.
     const FOURTH: &str = "000000010000000000000004";
 
-    /// Puts down a server that was restored, and the log that it goes on by.
+    /// Creates a restored data directory and its WAL archive.
     fn restored(dir: &Path, key: &Key) -> (PathBuf, PathBuf) {
         let (data, log) = (dir.join("restored/main"), dir.join("log"));
         for made in [data.join("global"), data.join("pg_wal/archive_status"), log.join("7")] {
@@ -416,7 +420,8 @@ mod tests {
         (data, log)
     }
 
-    /// Prepares a server one of whose files leads out of what was restored. True if the link has made way for a file.
+    /// Prepares a data directory in which `at` is a symlink to the outside. Returns true if the link was replaced by a
+    /// file.
     fn prepared_with_a_link(at: &str) -> io::Result<bool> {
         let (dir, key) = (tempfile::tempdir().unwrap(), Key::generate());
         let ((data, log), outside) = (restored(dir.path(), &key), dir.path().join("outside"));
@@ -501,11 +506,11 @@ mod tests {
         assert_eq!(history, [(2, 6), (1, 0)]);
         let (chosen, missing) = chain(&files, &history, start, SIZE);
         assert_eq!((names(&chosen), missing), (vec!["000000010000000000000005", "000000020000000000000006"], None));
-        // Before the restore the old one was the present. Its history came a little later.
+        // The old timeline is current until the restore. The history file is archived a little later.
         let restores = [Timestamp(5), Timestamp(25)];
         assert_eq!([24, 25].map(|at| present_at(&files, &restores, &[], 1, Timestamp(at))), [1, 2]);
         assert_eq!([29, 30].map(|at| present_at(&files, &[], &[], 1, Timestamp(at))), [1, 2]);
-        // Nothing became ready on what was restored, so that its history never was one.
+        // No replica became ready on the restored data, so its timeline is ignored.
         assert_eq!(present_at(&files, &restores, &[(Timestamp(25), Timestamp(35))], 1, Timestamp(100)), 1);
         let (chosen, _) = chain(&files, &lineage(1, "", SIZE), start, SIZE);
         assert_eq!(chosen.len(), 3);

@@ -1,10 +1,11 @@
-//! Takes files of a log that nobody has handed over, and seals them.
+//! Collects and encrypts WAL files that the database has not pushed to the agent.
 //!
-//! In a container there is nothing of ours to call. The database copies each file into a directory, under a name with a dot at
-//! its beginning, and then gives it its own: so what has its name is whole.
+//! A container has no Optimus binary to call, so the database copies each file into an inbox directory. It writes under
+//! a name that starts with a dot and then renames, so a file with its final name is complete.
 //!
-//! Before a restore we also look into the server's own directory: what it has not handed over yet is on that disk only. Files that
-//! it says are ready will not change. The one it writes is taken as far as it is, under a name of its own ([`UNFINISHED`]).
+//! Before a restore, the server's own directory is also searched, because files that are not archived yet exist only on
+//! that disk. Files marked as ready will not change. The current segment is captured as it is, under a separate name
+//! ([`UNFINISHED`]).
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -23,10 +24,10 @@ use super::{recipient, seal};
 use crate::source::{Top, by_number};
 use crate::storage::{LogFile, logs};
 
-/// Takes all there is; how many files that was. What no backup continues to is removed from the inbox.
+/// Archives all pending files and returns their number. Inbox files are discarded if there is no backup to continue.
 ///
 /// # Errors
-/// When one cannot be taken. It stays, and so do those after it.
+/// Fails if a file cannot be archived. That file and all later ones stay in place.
 pub fn take(order: &Taking) -> io::Result<u64> {
     let recipient = recipient(&order.log)?;
     let mut taken = order.inbox.as_ref().map_or(Ok(0), |inbox| empty(order, inbox, recipient.as_deref()))?;
@@ -42,7 +43,7 @@ pub fn take(order: &Taking) -> io::Result<u64> {
     Ok(taken)
 }
 
-/// What a server has in its data directory and not handed over.
+/// Archives the files in a server's data directory that it has not archived itself.
 fn rest(order: &Taking, recipient: &str, top: &Top, data: &Path) -> io::Result<u64> {
     let (dir, mut taken) = (data.join("pg_wal"), 0);
     let mut ready = Vec::new();
@@ -50,7 +51,7 @@ fn rest(order: &Taking, recipient: &str, top: &Top, data: &Path) -> io::Result<u
         let name = entry?.file_name().to_string_lossy().into_owned();
         ready.extend(name.strip_suffix(".ready").filter(|name| is_name(name) && !name.ends_with(".partial")).map(str::to_owned));
     }
-    ready.sort(); // oldest first: wherever this ends, the log has no gap
+    ready.sort(); // oldest first, so that an interruption leaves no gap
     let system = system(&read(top, &data.join(CONTROL))?).unwrap_or(0);
     for name in ready {
         match top.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK) {
@@ -59,7 +60,7 @@ fn rest(order: &Taking, recipient: &str, top: &Top, data: &Path) -> io::Result<u
                 one(order, recipient, &name, file, system, at)?;
                 taken += 1;
             }
-            // It was handed over just now.
+            // The server has just archived it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -74,14 +75,14 @@ fn rest(order: &Taking, recipient: &str, top: &Top, data: &Path) -> io::Result<u
     Ok(taken)
 }
 
-/// When the last part of a file of the log was taken, by its path there. The next one comes after that, also if the clock was set back: by
-/// their times they are put together.
+/// Returns when the last part of the segment at `path` was captured. The next part must be dated later even if the
+/// clock was set back, because parts are assembled in time order.
 pub(super) fn last_part(log: &Path, path: &str) -> io::Result<Timestamp> {
     Ok(logs::list(log)?.iter().filter(|file| part_of(&file.path) == Some(path)).map(|file| file.at).max().unwrap_or_default())
 }
 
-/// The file that a server writes, or wrote last. None: it was restored and has no history of its own yet. What it has of the one
-/// before is from its backup, and the log may have more.
+/// Returns the segment that a server is writing or wrote last. `None` if the server was restored and has no timeline of
+/// its own yet: its segments come from the backup, and the archive may have more.
 pub(super) fn written_last(top: &Top, data: &Path) -> io::Result<Option<String>> {
     if top.open(&data.join(SIGNAL), OFlags::PATH).is_ok() {
         return Ok(None);
@@ -92,7 +93,7 @@ pub(super) fn written_last(top: &Top, data: &Path) -> io::Result<Option<String>>
         let mut head = [0; FILE_HEAD];
         let file = if name.len() == 24 { top.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK) } else { continue };
         if file.and_then(|mut file| file.read_exact(&mut head)).is_err() {
-            continue; // gone, or no file of the log
+            continue; // removed, or not a segment
         }
         if let Some(segment) = FileHead::read(&head).and_then(|head| Segment::written(&name, head)) {
             newest = newest.max(Some((segment, name)));
@@ -116,7 +117,7 @@ fn empty(order: &Taking, inbox: &Path, recipient: Option<&str>) -> io::Result<u6
     for entry in fs::read_dir(inbox)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // What is gone by now somebody else has taken.
+        // A file that is gone was collected by another process.
         if let Ok(meta) = fs::symlink_metadata(entry.path())
             && is_name(&name)
             && meta.is_file()
@@ -129,9 +130,9 @@ fn empty(order: &Taking, inbox: &Path, recipient: Option<&str>) -> io::Result<u6
     let mut taken = 0;
     for (at, name) in found {
         let path = inbox.join(&name);
-        // What a server leaves of a history that it does not go on with, nothing ever reads.
+        // A `.partial` segment belongs to an abandoned timeline and is never read.
         if let Some(recipient) = recipient.filter(|_| !name.ends_with(".partial")) {
-            // Somebody else's directory: what is a link by now leads nowhere, and a pipe is not waited for.
+            // The workload controls this directory, so do not follow a symlink or block on a FIFO.
             let file = rustix::fs::open(&path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, rustix::fs::Mode::empty());
             if file.as_ref().is_err_and(|error| *error == rustix::io::Errno::NOENT) {
                 continue;
@@ -147,23 +148,23 @@ fn empty(order: &Taking, inbox: &Path, recipient: Option<&str>) -> io::Result<u6
     Ok(taken)
 }
 
-/// `system` is the number of the database, for files that do not say it.
+/// Archives one file. `system` is the system identifier to use if the file does not contain one.
 fn one(order: &Taking, recipient: &str, name: &str, file: File, system: u64, at: Timestamp) -> io::Result<()> {
     let mut content = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut content)?;
-    // Files of changes say whose they are. An older database may have left some.
+    // Segments carry their system identifier, and some may be left from an earlier database.
     let system = FileHead::read(&content).map_or(system, |head| head.system);
     let sum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
     let file = |path: String| LogFile { at, path, size: 0 };
-    // Before the file: one that is there can be compared.
+    // Write the checksum first, so that every archived file can be compared.
     logs::put(&order.log, &file(format!("{system}/{name}.sha256")), format!("{sum}  {name}\n").as_bytes())?;
     if order.log.join(format!("{system}/{name}{SEALED}")).exists() {
-        return Ok(()); // taken before, and not removed here
+        return Ok(()); // archived earlier, but not removed from the source
     }
     let mut sealed = Vec::new();
     seal(recipient, &mut &content[..], &mut sealed)?;
     match logs::put(&order.log, &file(format!("{system}/{name}{SEALED}")), &sealed) {
-        // The database was quicker. Its sum is the same.
+        // The database pushed it first, with the same checksum.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         put => put,
     }
@@ -214,7 +215,7 @@ mod tests {
         fs::write(data.join(crate::wal::recovery::VERSION), "16").unwrap();
         fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
         let name = |number: u64| format!("0000000100000000{number:08X}");
-        // The last one is of the past, and waits to be written anew.
+        // The last one is a recycled segment.
         for (number, of) in [(3, 3), (4, 4), (5, 5), (6, 2)] {
             let position = of * u64::from(size);
             let head = [&[0, 0, 2, 0][..], &1u32.to_le_bytes(), &position.to_le_bytes(), &[0; 8], &7u64.to_le_bytes()].concat();

@@ -1,4 +1,4 @@
-//! An S3 server of its own that checks signatures and checksums, and a bad way to it.
+//! A test S3 server that verifies signatures and checksums, and a flaky proxy in front of it.
 #![allow(dead_code)] // not every test needs all of it
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -21,7 +21,7 @@ pub struct Server {
     port: u16,
 }
 
-/// The one that `scripts/setup test` gives what the server needs.
+/// Returns the Python interpreter in which `scripts/setup test` installs the server's dependencies.
 fn python() -> PathBuf {
     let cache =
         std::env::var_os("OPTIMUS_CACHE").or_else(|| std::env::var_os("XDG_CACHE_HOME").map(|dir| Path::new(&dir).join("optimus").into()));
@@ -46,7 +46,7 @@ impl Server {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// A repository at an endpoint that leads here.
+    /// Returns a repository on this server, reached through `endpoint`.
     pub fn at(&self, endpoint: String) -> Repository {
         let site = S3Site {
             endpoint,
@@ -59,7 +59,7 @@ impl Server {
         Repository::new(Site::S3(site), secret(PASSWORD))
     }
 
-    /// The same with keys that are revoked under way. Each `name` has its own.
+    /// Returns a repository whose keys are revoked partway through. Each `name` has its own keys.
     pub fn at_with_keys_that_leave(&self, name: &str) -> Repository {
         let mut at = self.at(self.endpoint());
         if let Site::S3(site) = &mut at.site {
@@ -78,13 +78,13 @@ impl Server {
         text
     }
 
-    /// A way here on which every few requests something goes wrong. Its endpoint, and how often that was.
+    /// Starts a proxy that injects a fault every few requests. Returns its endpoint and the fault counter.
     pub fn bad_way(&self) -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (faults, server) = (Arc::new(AtomicUsize::new(0)), self.port);
         let count = faults.clone();
-        // Ends with the process: nothing comes once the test is over.
+        // The thread ends with the process. No connections arrive after the test.
         std::thread::spawn(move || {
             for (n, client) in listener.incoming().enumerate() {
                 let (Ok(client), count) = (client, count.clone()) else { return };
@@ -102,7 +102,7 @@ impl Drop for Server {
     }
 }
 
-/// Passes on one request and its answer.
+/// Proxies one request and its response.
 fn pass(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUsize) -> io::Result<()> {
     let mut head = Vec::new();
     let mut byte = [0];
@@ -121,12 +121,12 @@ fn pass(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUsize) -> i
         return write!(client, "HTTP/1.1 503 Slow Down\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     }
     let mut server = TcpStream::connect(("127.0.0.1", server))?;
-    // One request for each connection.
+    // One request per connection.
     server.write_all(&head[..head.len() - 2])?;
     server.write_all(b"connection: close\r\n\r\n")?;
     if length > 1000 && n % 4 == 2 {
         failed();
-        server.write_all(&body[..length / 2])?; // the server sees an end before the end
+        server.write_all(&body[..length / 2])?; // truncate the body
         return server.shutdown(Shutdown::Both);
     }
     if length > 1000 && n % 4 == 3 {

@@ -1,4 +1,4 @@
-//! A directory with data, a repository, and Debian's restic beside it.
+//! Test fixture: a data directory, a repository, and Debian's restic to verify it.
 #![allow(dead_code)] // not every test needs all of it
 
 use std::fs;
@@ -15,6 +15,7 @@ use optimus_common::secret::SecretValue;
 
 pub const PASSWORD: &str = "correct horse battery staple";
 
+/// A temporary directory with a volume to back up and a repository.
 pub struct World {
     pub dir: tempfile::TempDir,
     pub data: PathBuf,
@@ -33,7 +34,7 @@ impl World {
         World { dir, data, repo }
     }
 
-    /// Files of several kinds, 3 MiB of them without any pattern.
+    /// Creates various files, including 3 MiB of incompressible data.
     pub fn fill(&self) {
         fs::write(self.data.join("random"), noise(1, 3 << 20)).unwrap();
         fs::write(self.data.join("log"), "the same line again\n".repeat(10_000)).unwrap();
@@ -45,6 +46,7 @@ impl World {
         }
     }
 
+    /// Returns the repository's location and password.
     pub fn at(&self) -> Repository {
         Repository::in_directory(&self.repo, secret(PASSWORD))
     }
@@ -53,6 +55,7 @@ impl World {
         Restic::open(&self.at(), Arc::new(Local::new(&self.repo)), true, Arc::default()).unwrap()
     }
 
+    /// Returns a request that backs up the volume as `/data`.
     pub fn order(&self) -> Backup {
         let sources = vec![Source { name: "data".into(), path: self.data.clone() }];
         Backup {
@@ -73,7 +76,7 @@ impl World {
         self.open().restore(&restore(snapshot, &target)).map(|_| target)
     }
 
-    /// What restic says; it must succeed.
+    /// Runs restic and returns its output. Panics if it fails.
     pub fn restic(&self, args: &[&str]) -> String {
         self.restic_with(PASSWORD, args).unwrap()
     }
@@ -92,7 +95,7 @@ pub fn restore(snapshot: &str, target: &Path) -> Restore {
     Restore { snapshot, paths: vec![], target, dry_run: false, replay: None, durable: true }
 }
 
-/// Bytes that neither compress nor repeat, the same for the same seed.
+/// Returns deterministic bytes that neither compress nor repeat.
 pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(length + 8);
@@ -116,7 +119,7 @@ pub fn files_below(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Names, kinds, owners, permissions, times and content are the same.
+/// Asserts that two trees have the same names, types, owners, permissions, times and content.
 pub fn assert_same(a: &Path, b: &Path) {
     let seen = |top: &Path| {
         let mut seen = Vec::new();
@@ -148,7 +151,7 @@ pub fn assert_same(a: &Path, b: &Path) {
     }
 }
 
-/// A file system in memory of a few mebibytes. None: this user may not mount one.
+/// A tmpfs of a few MiB. `new` returns `None` if this user may not mount one.
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -172,6 +175,6 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status(); // the directory above goes anyway
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status(); // the parent directory is removed anyway
     }
 }

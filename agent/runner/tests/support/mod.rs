@@ -1,5 +1,5 @@
-//! A runner in a directory of its own, and what it can be given to run: this very binary, told by an environment
-//! variable what to be.
+//! Test fixture: a runner in its own directory, and the programs it runs. Those are this test binary, with an
+//! environment variable selecting the behaviour.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 use optimus_runner::{End, ExitRecord, LOG_PREFIX, Request, RunRecord, SOCKET, StartFile, start_time};
 
-/// Nothing here takes near so long; the machine may be busy.
+/// Far longer than anything here takes, because the machine may be busy.
 pub const DEADLINE: Duration = Duration::from_secs(180);
 pub const VARIABLE: &str = "OPTIMUS_TEST_PROGRAM";
 
 pub struct Run {
-    /// Removed at the end.
+    /// The run directory, removed on drop.
     pub dir: PathBuf,
     _temporary: tempfile::TempDir,
     pub runner: Child,
     said: BufReader<ChildStdout>,
 }
 
-/// A start file for a program of ours.
+/// Returns a start file for one of the test programs in this binary.
 pub fn program(what: &str) -> StartFile {
     let me = std::env::current_exe().unwrap().to_str().unwrap().to_owned();
     StartFile { env: vec![(VARIABLE.into(), what.into())], ..command(&[&me]) }
@@ -75,7 +75,7 @@ impl Run {
         let said = BufReader::new(runner.stdout.take().unwrap());
         Run { dir, _temporary: temporary, runner, said }
     }
-    /// What it tells its starter; empty if it leaves without a word.
+    /// Reads the runner's start result. Empty if it exits without reporting one.
     pub fn word(&mut self) -> String {
         let mut line = String::new();
         self.said.read_line(&mut line).unwrap();
@@ -90,7 +90,7 @@ impl Run {
     pub fn exit(&self) -> ExitRecord {
         until("the exit record", || ExitRecord::read(&self.dir).unwrap())
     }
-    /// The exit record, and the runner has left.
+    /// Waits for the exit record and for the runner to exit.
     pub fn ended(&mut self) -> ExitRecord {
         let exit = self.exit();
         assert!(self.runner.wait().unwrap().success());
@@ -99,6 +99,7 @@ impl Run {
     pub fn connect(&self) -> Client {
         Client::new(UnixStream::connect(self.dir.join(SOCKET)).unwrap())
     }
+    /// Sends one request on a new connection and returns the reply.
     pub fn ask(&self, request: Request) -> String {
         let mut client = self.connect();
         client.send(request.encode().as_bytes());
@@ -111,7 +112,7 @@ impl Run {
         self.runner.kill().unwrap();
         self.runner.wait().unwrap();
     }
-    /// Segments by number.
+    /// Returns the log segments, sorted by number.
     pub fn segments(&self) -> Vec<(u64, Vec<u8>)> {
         let entries = fs::read_dir(&self.dir).unwrap().map(Result::unwrap);
         let mut found: Vec<(u64, Vec<u8>)> = entries
@@ -123,7 +124,7 @@ impl Run {
         found.sort();
         found
     }
-    /// Letter and text of every line. Each has its time, and none is cut.
+    /// Returns the stream letter and text of every line. Asserts that each has a timestamp and is complete.
     pub fn lines(&self) -> Vec<(char, String)> {
         let mut lines = Vec::new();
         for (number, bytes) in self.segments() {
@@ -137,6 +138,7 @@ impl Run {
         }
         lines
     }
+    /// Waits until the log contains `text`.
     pub fn says(&self, text: &str) {
         until(text, || self.segments().iter().any(|(_, b)| String::from_utf8_lossy(b).contains(text)).then_some(()));
     }
@@ -145,7 +147,7 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         if self.runner.try_wait().unwrap().is_none() {
-            // Asked first: without cgroups only it can find what its program has started.
+            // Request a kill first: without cgroups, only the runner can find the program's descendants.
             if let Ok(mut stream) = UnixStream::connect(self.dir.join(SOCKET)) {
                 let _ = stream.write_all(Request::Kill.encode().as_bytes());
                 let deadline = Instant::now() + Duration::from_secs(5);
@@ -173,7 +175,7 @@ impl Client {
     pub fn try_send(&mut self, bytes: &[u8]) -> bool {
         self.0.get_mut().write_all(bytes).is_ok()
     }
-    /// The next line; empty at the end.
+    /// Reads the next line. Empty at end of stream.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
         match self.0.read_line(&mut line) {
@@ -199,7 +201,7 @@ pub fn gone(pid: u32) -> bool {
     start_time(pid).is_none_or(|(_, state)| state == 'Z' || state == 'X')
 }
 
-/// Everything below a process, itself left out.
+/// Returns all descendants of a process, excluding itself.
 pub fn descendants(pid: u32) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     let mut queue = vec![pid];
@@ -234,7 +236,7 @@ pub fn code_of(exit: &ExitRecord) -> Option<i32> {
     }
 }
 
-/// Before `main` and its threads: a fork is a fork of one thread, and std has changed no signal yet.
+/// Runs before `main`, so that there is only one thread to fork and std has not changed any signal handlers.
 #[used]
 #[unsafe(link_section = ".init_array")]
 static BEFORE_MAIN: extern "C" fn() = before_main;
@@ -275,14 +277,14 @@ fn sleep() -> ! {
     }
 }
 
-/// Says what it was started with.
+/// Prints the state that the process was started with.
 fn look() {
     for file in ["cmdline", "environ"] {
         let mut bytes = Vec::new();
         fs::File::open(format!("/proc/self/{file}")).unwrap().read_to_end(&mut bytes).unwrap();
         println!("{file} {}", String::from_utf8_lossy(&bytes).replace('\0', "|"));
     }
-    // The directory that is read has a descriptor too: asked without one.
+    // Probe with fcntl, because listing /proc/self/fd would open another descriptor.
     let open: Vec<i32> = (0..1024).filter(|&fd| unsafe { libc::fcntl(fd, libc::F_GETFD) } >= 0).collect();
     println!("fds {open:?}");
     println!("stdin {}", fs::read_link("/proc/self/fd/0").unwrap().display());
@@ -307,10 +309,10 @@ fn look() {
     println!("cwd {}", std::env::current_dir().unwrap().display());
 }
 
-/// Grandchildren in sessions of their own whose parents are gone, and a child that stays.
+/// Starts orphaned grandchildren in their own sessions, and one ordinary child.
 fn escape(children: u64) -> ! {
     for _ in 0..children {
-        // SAFETY: one thread, each time.
+        // SAFETY: the process has one thread at each fork.
         unsafe {
             if libc::fork() == 0 {
                 libc::setsid();
@@ -330,10 +332,10 @@ fn escape(children: u64) -> ! {
     sleep()
 }
 
-/// Leaves so many dead to whoever adopts them.
+/// Leaves `count` exited orphans for the subreaper.
 fn orphans(count: u64) -> ! {
     for _ in 0..count {
-        // SAFETY: one thread, each time; the middle one is waited for.
+        // SAFETY: the process has one thread at each fork. The intermediate child is waited for.
         unsafe {
             let middle = libc::fork();
             if middle == 0 {
@@ -349,7 +351,7 @@ fn orphans(count: u64) -> ! {
     sleep()
 }
 
-/// So many MiB of numbered lines of 64 bytes, as fast as they are taken.
+/// Writes `mib` MiB of numbered 64-byte lines as fast as they are read.
 fn flood(mib: u64) {
     let mut out = std::io::stdout().lock();
     let lines = (mib << 20) / 64;
@@ -363,9 +365,9 @@ fn flood(mib: u64) {
     }
 }
 
-/// Leaves descriptors open over an exec, as somebody careless would.
+/// Leaks descriptors across exec, as a careless parent would.
 pub fn leak_descriptors(command: &mut Command, low: i32, high: i32) {
-    // SAFETY: dup2 in the child only; the descriptors live until exec and beyond, that is the point.
+    // SAFETY: dup2 runs only in the child. The descriptors are meant to survive the exec.
     unsafe {
         command.pre_exec(move || {
             for fd in low..=high {

@@ -1,4 +1,4 @@
-//! A Dockerfile: the image knows what it starts; we find out where it listens, and how it tells that it is well.
+//! Detects Dockerfile projects. The image defines the command, so only the port and the health check are inferred.
 
 use std::sync::LazyLock;
 
@@ -15,16 +15,16 @@ fn pattern(text: &str) -> Regex {
 
 static EXPOSE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?:\s|$)"));
 static STAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*FROM\s"));
-/// Options, and what follows them: `NONE`, or `CMD` and a command.
+/// Matches the options and what follows them: `NONE`, or `CMD` and a command.
 static HEALTHCHECK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*HEALTHCHECK\s+((?:--\S+\s+)*)(NONE\b|CMD\s+(\S.*))"));
-/// Between two checks, and for one answer, of a `HEALTHCHECK` that does not say.
+/// Docker's default interval and timeout for a `HEALTHCHECK`.
 const USUAL: Span = Span::secs(30);
 
 pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
     tree.first(&["Dockerfile", "Containerfile"]).map(str::to_owned)
 }
 
-/// The check that the image brings along. It becomes ours, so that a deployment waits for it.
+/// Converts the image's `HEALTHCHECK` to a health check, so that deployments wait for it.
 fn health(text: &str) -> Option<Health> {
     let text = text.replace("\\\n", " ");
     let last_stage = STAGE.find_iter(&text).last().map_or(0, |from| from.start());

@@ -1,4 +1,4 @@
-//! .NET: one project that runs, published as it is meant to be.
+//! Detects .NET projects: finds the one runnable project and builds it with `dotnet publish`.
 
 use std::sync::LazyLock;
 
@@ -7,14 +7,14 @@ use regex::Regex;
 use super::tree::Tree;
 use super::{AtRun, Draft, MORE_MEMORY, Undetected, versions};
 
-/// Most projects of a solution looked at.
+/// Maximum number of projects examined in a solution.
 const PROJECTS_MAX: usize = 100;
 const PROJECTS: [&str; 3] = [".csproj", ".fsproj", ".vbproj"];
 const SOLUTIONS: [&str; 2] = [".sln", ".slnx"];
-/// What all projects of a source share.
+/// The file with properties shared by all projects.
 const SHARED: &str = "Directory.Build.props";
 
-/// The SDK that `global.json` wants; the file may hold comments, so it is no JSON.
+/// Matches the SDK version in `global.json`. The file may have comments, so it is not parsed as JSON.
 static SDK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#""sdk"\s*:\s*\{[^}]*"version"\s*:\s*"([^"]+)""#).expect("a pattern of ours, used by the corpus"));
 
@@ -24,7 +24,7 @@ struct Project {
 }
 
 impl Project {
-    /// The text of an element, wherever it stands.
+    /// Returns the text of the first element with this name, at any depth.
     fn value(&self, element: &str) -> Option<String> {
         let document = roxmltree::Document::parse(&self.text).ok()?;
         let found = document.descendants().find(|node| node.tag_name().name() == element)?;
@@ -49,7 +49,8 @@ impl Project {
         self.is_web() || self.sdk().ends_with(".Worker") || self.makes_program()
     }
 
-    /// What it can be built for, `net8.0;net9.0`, and whether a build has to choose: also where it names only one.
+    /// Returns the target frameworks, such as `net8.0;net9.0`, and whether the build must pick one. `TargetFrameworks`
+    /// requires that even with one entry.
     fn frameworks(&self) -> Option<(String, bool)> {
         let one = self.value("TargetFramework").map(|name| (name, false));
         one.or_else(|| Some((self.value("TargetFrameworks")?, true)))
@@ -69,13 +70,15 @@ pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
     ending(tree, &SOLUTIONS).into_iter().chain(ending(tree, &PROJECTS)).next()
 }
 
-/// The version of .NET in the name of a framework. `net48` and `net9.0-windows` are of Windows, `netstandard2.0` of libraries.
+/// Extracts the .NET version from a framework name. `net48` and `net9.0-windows` are Windows-only, and `netstandard2.0`
+/// is for libraries.
 fn version_of(framework: &str) -> Option<&str> {
     let version = framework.strip_prefix("netcoreapp").or_else(|| framework.strip_prefix("net"))?;
     Some(version).filter(|version| version.contains('.') && version.bytes().all(|c| c == b'.' || c.is_ascii_digit()))
 }
 
-/// The projects a solution names: `Project("{...}") = "Web", "src\Web\Web.csproj", ...`, or XML.
+/// Lists the projects in a solution file, which has lines like `Project("{...}") = "Web", "src\Web\Web.csproj", ...` or
+/// is XML.
 fn of_solution(text: &str) -> Vec<String> {
     let parts = text.split('"').map(|part| part.replace('\\', "/"));
     parts.filter(|part| PROJECTS.iter().any(|end| part.ends_with(end))).take(PROJECTS_MAX).collect()
@@ -140,10 +143,10 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let managed = managed.as_ref().map(|(version, file)| (version.as_str(), *file));
     let asked = newest.map(|(_, version)| (version, file)).into_iter().chain(sdk).chain(managed);
     let (version, because) = asked.max_by_key(|(version, _)| versions::numbers(version)).unwrap_or(("", file));
-    // A newer runtime does as well, if it is asked to.
+    // A newer runtime also works if roll-forward is enabled.
     draft.tool("dotnet", versions::at_least(version), because, AtRun::Any);
     draft.run_env(&[("DOTNET_ROLL_FORWARD", "Major")]);
-    // What it does when it is first started by somebody, which it is in each build.
+    // Disable the SDK's first-run work, which every build would repeat.
     draft.build_env(&[
         ("DOTNET_CLI_TELEMETRY_OPTOUT", "1"),
         ("DOTNET_GENERATE_ASPNET_CERTIFICATE", "false"),
@@ -159,7 +162,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     draft.cache("packages", ".nuget/packages");
     let dir = project.path.rsplit_once('/').map_or(String::new(), |(dir, _)| format!("{dir}/"));
     draft.build.leave_out.extend([format!("{dir}bin"), format!("{dir}obj")]);
-    // Settings and pages are published too, and looked for where it is started.
+    // Settings and pages are published too, and are looked up in the working directory.
     let program = format!("{}.dll", project.name());
     let program = shell_words::quote(&program);
     if project.is_web() {

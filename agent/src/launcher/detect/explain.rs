@@ -1,4 +1,4 @@
-//! What was found, told to a person: each choice, what it stands on, and the line that changes it.
+//! Explains a detection result to the user: each decision, its evidence and the line that overrides it.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use optimus_common::spec::Run;
 use super::file::quoted;
 use super::{Decision, Detected, Port};
 
-/// A command as it is typed.
+/// Formats a command as a user would type it.
 pub(super) fn line(run: &Run) -> String {
     match run {
         Run::Shell(line) => line.clone(),
@@ -16,7 +16,7 @@ pub(super) fn line(run: &Run) -> String {
     }
 }
 
-/// A word of a command line, quoted only where it must be.
+/// Quotes a command-line word only if necessary.
 fn typed(word: &str) -> std::borrow::Cow<'_, str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,^".contains(c);
     if !word.is_empty() && word.chars().all(plain) { word.into() } else { shell_words::quote(word) }
@@ -31,7 +31,7 @@ pub(super) fn port(port: Port, because: &str) -> Decision {
     Decision { what: "port".into(), value, because: because.into(), change: Some(change) }
 }
 
-/// What a line that asks for a version could say, where nothing asks for one yet.
+/// Example version constraints for tools that have none yet.
 const EXAMPLES: [(&str, &str); 4] = [("go", ">= 1.24"), ("java", ">= 21"), ("node", ">= 22"), ("python", ">= 3.12")];
 
 fn tool(tool: &Tool) -> Decision {
@@ -46,13 +46,13 @@ fn tool(tool: &Tool) -> Decision {
     }
 }
 
-/// The steps of a plan, as `build` takes them.
+/// Formats a plan's steps as the value of `build`.
 pub(super) fn steps(build: &BuildPlan) -> String {
     let lines: Vec<String> = build.steps.iter().map(|step| quoted(&line(&step.run))).collect();
     format!("[{}]", lines.join(", "))
 }
 
-/// All choices in the order in which things happen.
+/// Returns all decisions in execution order.
 pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
     let build = &found.build;
     let is_step = |decision: &&Decision| build.steps.iter().any(|step| step.name == decision.what);
@@ -81,7 +81,7 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
     all
 }
 
-/// For `optimus init --explain`.
+/// Renders the output of `optimus init --explain`.
 pub fn explain(found: &Detected) -> String {
     let all = &found.decisions;
     let wide = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);

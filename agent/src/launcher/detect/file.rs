@@ -1,4 +1,5 @@
-//! The `optimus.toml` that says what was found: only what a person would write, each line to be changed in place.
+//! Generates `optimus.toml` from a detection result. It has only the lines that a user would write, each editable in
+//! place.
 
 use std::fmt::Write as _;
 
@@ -8,12 +9,12 @@ use optimus_common::spec::Run;
 
 use super::{Detected, Health, Port, Process};
 
-/// Text as TOML writes it.
+/// Formats text as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// A whole project file.
+/// Renders a complete project file.
 pub fn project_file(name: &Name, found: &Detected) -> String {
     let title = format!("{}{}", found.title[..1].to_uppercase(), &found.title[1..]);
     let mut text = format!("# {title}. `optimus init --explain` says why, and how to change each choice.\n");
@@ -53,7 +54,7 @@ fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bo
     if !how.is_empty() {
         add(&how, &building(build));
     }
-    // What is built says itself what its nodes need.
+    // A built workload derives its node constraints from the build.
     let rules: Vec<String> = build
         .tools
         .iter()
@@ -87,7 +88,7 @@ fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bo
     for (key, value) in &found.env {
         add(&format!("env.{key} = {}", quoted(value)), "");
     }
-    // Pages for everybody have none.
+    // A static site needs no secrets.
     if process.run.as_ref().is_none_or(|run| !run.starts_with("optimus serve ")) {
         add("secrets = \"all\"", "those of the environment; or a list of names");
     }
@@ -106,7 +107,7 @@ fn health(health: &Health) -> String {
     }
 }
 
-/// What a build does, in a few words.
+/// Summarizes a build in a few words.
 fn building(build: &BuildPlan) -> String {
     let mut names: Vec<&str> = build.steps.iter().map(|step| step.name.as_str()).collect();
     names.dedup();

@@ -1,4 +1,4 @@
-//! Go: one main package is built; several are a question.
+//! Detects Go projects. One main package is built, and an ambiguous choice is left to the user.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ static VERSION: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^go\s+(\d+(?:\.
 static MODULE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^module\s+(\S+)"));
 static USE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^\s*(?:use\s+)?(\./\S+)"));
 
-/// Most directories looked into for a main package, in the usual places and then in all others.
+/// Maximum number of directories searched for a main package, first in the usual places and then elsewhere.
 const DIRS_MAX: usize = 100;
 
 fn pattern(text: &str) -> Regex {
@@ -27,7 +27,7 @@ pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
     tree.glance("main.go").filter(|source| MAIN.is_match(source)).map(|_| "main.go".to_owned())
 }
 
-/// The files of a main package, told apart from tests and tools that are never built.
+/// Returns the sources in `dir` if it is a main package, skipping tests and files that are never built.
 fn main_package(tree: &Tree<'_>, dir: &str) -> Option<String> {
     let mut sources = String::new();
     let mut files = tree.files(dir);
@@ -52,7 +52,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let manifest = tree.first(&["go.work", "go.mod"]).unwrap_or("main.go");
     let text = tree.text(manifest).unwrap_or_default();
     let module = tree.text("go.mod").and_then(|text| Some(MODULE.captures(&text)?[1].to_owned())).unwrap_or_default();
-    // `example.com/shop/v2` is called shop.
+    // The module `example.com/shop/v2` is named shop.
     let major = |part: &&str| !(part.starts_with('v') && part[1..].parse::<u32>().is_ok());
     let own = module.split('/').rev().find(major).filter(|name| !name.is_empty()).unwrap_or("app").to_owned();
 
@@ -71,7 +71,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
         }
     }
     if found.is_empty() {
-        // In no usual place: all others that Go looks into, the nearest first.
+        // Not in a usual place: search the other directories that Go considers, breadth first.
         let below = |dir: &str| tree.dirs(dir).into_iter().filter(|name| name != "testdata" && !name.starts_with('_'));
         let mut others: VecDeque<String> = below("").collect();
         for _ in 0..DIRS_MAX {
@@ -89,7 +89,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
             ));
         }
         [one] => one,
-        // A program at the root is the module's own; what is below are its tools.
+        // A program at the root is the module's main one. Those below it are tools.
         [first, ..] if first.0.is_empty() => first,
         several => {
             match several.iter().find(|(dir, _)| name_of(dir) == "web").or_else(|| several.iter().find(|(dir, _)| name_of(dir) == own)) {

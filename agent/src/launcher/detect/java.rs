@@ -1,6 +1,6 @@
-//! Java and its kin, built by Maven or Gradle.
+//! Detects JVM projects built with Maven or Gradle.
 //!
-//! Which jar runs is known only after the build, so the last step looks for the one whose manifest names a main class.
+//! The runnable jar is known only after the build, so the last step picks the one whose manifest names a main class.
 
 use std::sync::LazyLock;
 
@@ -11,11 +11,11 @@ use super::tree::Tree;
 use super::{AtRun, Draft, Health, Port, Undetected, port_of, versions};
 
 const GRADLE: [&str; 4] = ["build.gradle", "build.gradle.kts", "settings.gradle", "settings.gradle.kts"];
-/// A JVM with a framework does not start in the usual 128M.
+/// A JVM with a framework does not start in the default 128M.
 const MEMORY: &str = "384M..768M";
-/// Of the limit the JVM sees; its own default is a quarter.
+/// Heap size as a share of the memory limit. The JVM's default is 25%.
 const HEAP: &str = "-XX:MaxRAMPercentage=75";
-/// Most directories of sources that are looked into.
+/// Maximum number of source directories examined.
 const SOURCE_DIRS_MAX: usize = 200;
 
 fn pattern(text: &str) -> Regex {
@@ -37,10 +37,10 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     if tree.has("pom.xml") { maven(tree, draft) } else { gradle(tree, draft) }
 }
 
-/// What the port is called by the framework that is in use.
+/// A web framework and the variable from which it reads its port.
 struct Framework {
     name: &'static str,
-    /// How it is known among the dependencies and plugins.
+    /// Substrings that identify the framework among dependencies and plugins.
     signs: &'static [&'static str],
     port: &'static str,
 }
@@ -53,7 +53,7 @@ static FRAMEWORKS: [Framework; 5] = [
     Framework { name: "Ktor", signs: &["ktor"], port: "PORT" },
 ];
 
-/// Where a program without a framework listens, as far as its own sources say.
+/// Infers the port of a program without a framework from its sources.
 fn port_in_sources(tree: &Tree<'_>, manifest: &str) -> (Port, String) {
     let mut dirs = vec!["src/main/java".to_owned(), "src/main/kotlin".to_owned()];
     let mut fixed = None;
@@ -64,7 +64,7 @@ fn port_in_sources(tree: &Tree<'_>, manifest: &str) -> (Port, String) {
             let Some(source) = tree.glance(&path) else { continue };
             match port_of(&name, &source) {
                 (Port::Given, because) => return (Port::Given, because),
-                // Elsewhere a number may be anybody's port.
+                // Outside the main class, a number may be another service's port.
                 found @ (Port::Fixed(_), _) if source.contains(" main(") => fixed = Some(found),
                 _ => {}
             }
@@ -74,7 +74,7 @@ fn port_in_sources(tree: &Tree<'_>, manifest: &str) -> (Port, String) {
     fixed.unwrap_or_else(|| (Port::None, format!("{manifest} has no web framework we know, and its sources name no port")))
 }
 
-/// What starts, once it is known what is built.
+/// Sets the start command for the built jar.
 fn start(tree: &Tree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &str) {
     let framework = FRAMEWORKS.iter().find(|framework| framework.signs.iter().any(|sign| text.contains(sign)));
     if let Some(framework) = framework {
@@ -113,7 +113,7 @@ fn files_of_version(tree: &Tree<'_>) -> Option<(Option<String>, &'static str)> {
     versions::of_manager(tree, &["java"]).map(|(version, file)| (at_least(&version), file))
 }
 
-/// `1.8` is 8.
+/// Converts a Java version to a minimum constraint. `1.8` means 8.
 fn at_least(text: &str) -> Option<String> {
     let digits = text.trim().trim_start_matches(|c: char| !c.is_ascii_digit());
     versions::at_least(digits.strip_prefix("1.").unwrap_or(digits).split('.').next()?)
@@ -146,7 +146,7 @@ fn maven(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
 
     let wrapped = tree.has("mvnw") && tree.has(".mvn/wrapper/maven-wrapper.properties");
     if wrapped {
-        // Through sh: a checkout may have lost the right to execute it.
+        // Run through sh, because the checkout may have lost the executable bit.
         draft.step("build", "mvnw", &["sh", "mvnw", "-B", "-DskipTests", "clean", "package"]);
         draft.cache("maven itself", ".m2/wrapper");
     } else {
@@ -198,7 +198,7 @@ fn gradle(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     let fat = ["spring-boot", "org.springframework.boot", "shadow", "micronaut"].iter().any(|sign| text.contains(sign));
     let application =
         pattern(r#"(?m)^\s*(?:id\s*\(?\s*["']application["']|application\b|`application`)|apply plugin:\s*["']application["']"#);
-    // Ratpack's plugin brings that one along.
+    // Ratpack's plugin applies the application plugin.
     if !fat && (application.is_match(&text) || text.contains("ratpack")) {
         let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
         let Some(name) = ROOT_PROJECT.captures(&settings).map(|found| found[1].to_owned()) else {

@@ -1,13 +1,13 @@
-//! What a source directory is, and how it is built and started.
+//! Detects a source directory's language and how to build and start it.
 //!
-//! Pure over a [`Listing`]: the same directory gives the same answer everywhere, and nothing is run. Only the root decides; a
-//! manifest further down belongs to something else. A language is one file here: it says whether the directory is of its
-//! kind, and writes a [`Draft`]. Every choice is kept with the file it stands on and the line that changes it, because
-//! a person who cannot see why cannot put it right.
+//! Detection is a pure function of a [`Listing`]: a directory gives the same result everywhere, and nothing is
+//! executed. Only the root decides, because a manifest further down belongs to something else. Each language has one
+//! file here, which recognizes the directory and fills in a [`Draft`]. Every decision records the file it is based on
+//! and the line that overrides it, because users cannot correct a choice that they cannot trace.
 //!
-//! What comes first, when there are several: a Procfile says what is started, whatever the language. Then a Dockerfile (where
-//! containers run), Go, Rust, Java, .NET, Python, Node.js, a static site, `start.sh`. With a manifest of another language beside it,
-//! `package.json` is a helper of the build.
+//! A Procfile decides what is started, whatever the language. Otherwise the precedence is: a Dockerfile (where
+//! containers run), Go, Rust, Java, .NET, Python, Node.js, a static site, `start.sh`. Beside another language's
+//! manifest, `package.json` only contributes build steps.
 
 mod docker;
 mod dotnet;
@@ -38,15 +38,15 @@ pub use ports::Port;
 use tree::Tree;
 pub use tree::{Directory, Entry, Listing};
 
-/// Memory of frameworks that take more than the usual 128M as soon as they are asked something.
+/// Memory for frameworks that exceed the default 128M on their first request.
 const MORE_MEMORY: &str = "192M..512M";
 
-/// What the caller knows beside the directory.
+/// Inputs to detection besides the directory.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// One of [`LANGUAGES`], for a directory that is taken for something else.
+    /// One of [`LANGUAGES`], to override the detected language.
     pub language: Option<String>,
-    /// Whether there are nodes that run containers: a Dockerfile says nothing where there are none.
+    /// Whether any node runs containers. If none does, a Dockerfile is ignored.
     pub containers: bool,
 }
 
@@ -56,71 +56,71 @@ impl Default for Options {
     }
 }
 
-/// What was found.
+/// The result of detection.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Detected {
-    /// `Python with Flask`
+    /// A description, such as `Python with Flask`.
     pub title: String,
-    /// The language it was to be taken for, if somebody said so.
+    /// The language that was explicitly chosen, if any.
     #[serde(skip)]
     pub asked: Option<String>,
     pub build: BuildPlan,
-    /// What is started, the one that takes requests first. Never empty.
+    /// The processes to start, the one that serves requests first. Never empty.
     pub processes: Vec<Process>,
-    /// Environment of all of them.
+    /// Environment variables for all processes.
     pub env: BTreeMap<String, String>,
-    /// Runs once per deployment, before the first new copy.
+    /// Runs once per deployment, before the first new replica.
     pub release_command: Option<String>,
-    /// Memory a copy needs, where the usual is too little: `256M..512M`.
+    /// Memory per replica if the default is too little, such as `256M..512M`.
     pub memory: Option<&'static str>,
-    /// Each choice and what it stands on.
+    /// Each decision and its evidence.
     pub decisions: Vec<Decision>,
-    /// What a person should know and may want to change.
+    /// Things that the user should know and may want to change.
     pub notes: Vec<String>,
 }
 
-/// Something that is started.
+/// A process to start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Process {
-    /// Its name in a Procfile; unset for the only one.
+    /// Name in the Procfile. `None` if it is the only process.
     pub name: Option<String>,
-    /// The command line, as a person would write it. Unset: the image's own.
+    /// The command line, as a user would write it. `None` uses the image's command.
     pub run: Option<String>,
     pub port: Port,
-    /// The port inside a container that does not look at `$PORT`.
+    /// The port inside a container that ignores `$PORT`.
     pub inner_port: Option<u16>,
     pub health: Option<Health>,
 }
 
-/// How it is found out whether a process is well.
+/// A process's health check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Health {
-    /// It answers a request for this path.
+    /// An HTTP request for this path must succeed.
     Path(&'static str),
-    /// This command ends well inside.
+    /// This command must succeed inside the replica.
     Command { command: Run, interval: Span, timeout: Span },
 }
 
-/// A choice.
+/// One choice that detection made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Decision {
-    /// `start`, `python`, `install`
+    /// The subject, such as `start`, `python` or `install`.
     pub what: String,
     pub value: String,
-    /// What it stands on: `app.py`.
+    /// The evidence, such as `app.py`.
     pub because: String,
-    /// The line of `optimus.toml` that changes it.
+    /// The line of `optimus.toml` that overrides the choice.
     pub change: Option<String>,
 }
 
-/// Why nothing can be made of a directory, and what to do.
+/// The reason detection failed, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Undetected {
     pub message: String,
     pub hint: String,
-    /// Nothing is there that could be a mistake: the directory is empty, or holds no project.
+    /// Whether the directory is empty or holds no project, as opposed to a broken one.
     pub nothing: bool,
 }
 
@@ -130,7 +130,7 @@ impl Undetected {
     }
 }
 
-/// A language: its word in `build.language`, whether a directory is of its kind (the file that says so), and its plan.
+/// A supported language: its `build.language` value, a detector that returns the identifying file, and its planner.
 struct Language {
     word: &'static str,
     name: &'static str,
@@ -138,7 +138,7 @@ struct Language {
     plan: fn(&Tree<'_>, &mut Draft) -> Result<(), Undetected>,
 }
 
-/// In the order they are asked.
+/// The languages in order of precedence.
 const KINDS: [Language; 9] = [
     Language { word: "docker", name: "a Dockerfile", is: docker::is, plan: docker::plan },
     Language { word: "go", name: "Go", is: go::is, plan: go::plan },
@@ -151,7 +151,7 @@ const KINDS: [Language; 9] = [
     Language { word: "shell", name: "start.sh", is: site::is_shell, plan: site::shell },
 ];
 
-/// The words `build.language` takes.
+/// The valid values of `build.language`.
 pub const LANGUAGES: [&str; 9] = {
     let mut words = [""; 9];
     let mut n = 0;
@@ -162,14 +162,14 @@ pub const LANGUAGES: [&str; 9] = {
     words
 };
 
-/// What a language says of a directory, before a Procfile is heard.
+/// A language's plan for a directory, before the Procfile is applied.
 #[derive(Debug, Default)]
 struct Draft {
-    /// `Python with Flask`
+    /// A description, such as `Python with Flask`.
     title: String,
     build: BuildPlan,
     start: Option<Start>,
-    /// Why there is no `start`, and what to do.
+    /// The error to report if neither `start` nor a Procfile gives a command.
     no_start: Option<Undetected>,
     env: BTreeMap<String, String>,
     release: Option<(String, String)>,
@@ -178,7 +178,7 @@ struct Draft {
     notes: Vec<String>,
 }
 
-/// What is started, and what says so.
+/// The process to start, and the evidence for it.
 #[derive(Debug, Default)]
 struct Start {
     process: Process,
@@ -187,7 +187,7 @@ struct Start {
 }
 
 impl Draft {
-    /// One command of the build.
+    /// Adds a build step.
     fn step(&mut self, name: &str, because: &str, argv: &[&str]) {
         self.step_that_fills(None, name, because, argv);
     }
@@ -203,13 +203,13 @@ impl Draft {
         self.build.tools.push(Tool { name: name.into(), version, why: because.into(), at_run });
     }
 
-    /// A cache below the home of the build, or (`./target`) below the source.
+    /// Adds a cache below the build's home or, for a path such as `./target`, below the source.
     fn cache(&mut self, name: &str, at: &str) {
         let at = at.strip_prefix("./").map_or_else(|| CacheAt::Home(at.into()), |at| CacheAt::Source(at.into()));
         self.build.caches.push(Cache { name: name.into(), at, key: vec![] });
     }
 
-    /// What installed dependencies are in, right for exactly these files.
+    /// Adds a cache of installed dependencies that is valid only for the exact contents of the `key` files.
     fn keyed_cache(&mut self, name: &str, at: &str, key: Vec<String>) {
         self.build.caches.push(Cache { name: name.into(), at: CacheAt::Source(at.into()), key });
     }
@@ -222,7 +222,7 @@ impl Draft {
         self.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     }
 
-    /// A command that takes requests on `$PORT`.
+    /// Sets a start command that serves requests on `$PORT`.
     fn serves(&mut self, run: impl Into<String>, because: impl Into<String>) {
         self.starts(run, because, Port::Given, "it is told $PORT");
     }
@@ -233,7 +233,7 @@ impl Draft {
     }
 }
 
-/// Where a program listens, told of the file that says it.
+/// Infers a program's port from `source`, with an explanation that names `file`.
 fn port_of(file: &str, source: &str) -> (Port, String) {
     match ports::of(source) {
         Port::Given => (Port::Given, format!("{file} looks at $PORT")),
@@ -242,10 +242,10 @@ fn port_of(file: &str, source: &str) -> (Port, String) {
     }
 }
 
-/// Finds out what a directory is.
+/// Detects the project in a directory.
 ///
 /// # Errors
-/// With what is wrong in it and what to do, when it is no project, or not a whole one.
+/// Fails if the directory holds no project or an incomplete one. The error says what is wrong and how to fix it.
 pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, Undetected> {
     let tree = Tree::new(listing);
     let found = look(&tree, options);
@@ -264,7 +264,7 @@ fn look(tree: &Tree<'_>, options: &Options) -> Result<Detected, Undetected> {
         })?),
     };
     let candidates: Vec<(&Language, String)> = KINDS.iter().filter_map(|kind| Some((kind, (kind.is)(tree)?))).collect();
-    // With a Procfile the Dockerfile is only for what no language can build.
+    // With a Procfile, the Dockerfile is used only if no language can build the project.
     let alone = candidates.iter().all(|(kind, _)| matches!(kind.word, "docker" | "static" | "shell"));
     let counts = |kind: &Language| kind.word != "docker" || (options.containers && (procfile.is_none() || alone));
     let chosen = match asked {
@@ -273,7 +273,7 @@ fn look(tree: &Tree<'_>, options: &Options) -> Result<Detected, Undetected> {
         }
         None => candidates.iter().find(|(kind, _)| counts(kind)).map(|(kind, file)| (*kind, file.clone())),
     };
-    // Python may be a few scripts; everything else has a sign.
+    // Python may be just a few scripts. Every other language needs its marker file.
     if let Some(kind) = asked.filter(|kind| kind.word != "python" && !candidates.iter().any(|(known, _)| known.word == kind.word)) {
         let found = candidates.first().map_or("nothing that is known".to_owned(), |(known, file)| format!("{} ({file})", known.name));
         return Err(Undetected::new(format!("nothing at the root says that this is {}", kind.name), format!("there is {found}")));
@@ -303,13 +303,13 @@ fn look(tree: &Tree<'_>, options: &Options) -> Result<Detected, Undetected> {
         None => return Err(nothing(tree)),
     }
     let found = finish(draft, procfile)?;
-    // A Dockerfile left aside would be taken the next time, unless the file says otherwise.
+    // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
     let aside = !options.containers && candidates.iter().any(|(kind, _)| kind.word == "docker");
     let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| aside));
     Ok(Detected { asked, ..found })
 }
 
-/// Brings the language and the Procfile together.
+/// Merges the language's draft with the Procfile.
 fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, Undetected> {
     let mut processes = Vec::new();
     let by_language = draft.start.take();
@@ -319,7 +319,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
             draft.release = Some((line, "Procfile".into()));
         }
         for (name, run) in procfile.processes {
-            // What is called `web` is the one that gets requests.
+            // The `web` process is the one that serves requests.
             let port = if name == "web" { Port::Given } else { ports::of(&run) };
             let port = if matches!(port, Port::Fixed(_)) { Port::None } else { port };
             let because = if name == "web" { "it is the web process" } else { "only the web process has one" };
@@ -328,7 +328,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
             if name == "web" {
                 draft.decisions.push(explain::port(port, because));
             }
-            // A container that does not look at $PORT listens where its image says.
+            // A container that ignores $PORT listens on the port that its image exposes.
             let inside =
                 by_language.as_ref().and_then(|start| start.process.inner_port).filter(|_| name == "web" && !run.contains("$PORT"));
             processes.push(Process { name: Some(name), run: Some(run), port, inner_port: inside, health: None });
@@ -378,7 +378,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
 
 const START_HINT: &str = "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";
 
-/// Nothing at the root says what this is. What is further down may.
+/// Builds the error for a root without a known project. Subdirectories may give a hint.
 fn nothing(tree: &Tree<'_>) -> Undetected {
     let names = tree.list("");
     if names.iter().all(|entry| entry.name.starts_with('.')) {
@@ -432,18 +432,18 @@ fn nothing(tree: &Tree<'_>) -> Undetected {
     }
 }
 
-/// Most directories looked into when the root says nothing.
+/// Maximum number of subdirectories examined if the root has no project.
 const DIRS_MAX: usize = 100;
 
-/// Fills in what a project file leaves to detection: what a person wrote stays. With nothing to do there is no build: the source
-/// runs as it is, on nodes that have what it needs.
+/// Fills in what a project file leaves to detection, keeping what the user wrote. If there are no steps, there is no
+/// build: the source runs as it is, on nodes with the required tools.
 pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) {
     let Some(written) = &mut spec.build else { return };
     let has = |field: &str| source.given.iter().any(|name| name == field);
     let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, network: _, timeout: _, cpu: _, memory: _, made: _ } =
         found.build;
     written.language = written.language.take().or(language);
-    // A version asked for replaces the one that was found; the rest of what is known of the tool stays.
+    // A requested version replaces the detected one. The tool's other details are kept.
     let asked = std::mem::replace(&mut written.tools, tools);
     for tool in asked {
         match written.tools.iter_mut().find(|known| known.name == tool.name) {
@@ -451,7 +451,7 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
             None => written.tools.push(tool),
         }
     }
-    // No step of a person's own is left out because of a cache.
+    // A user's own step is never skipped because of a cache.
     let own_steps = has("steps");
     let anew = has("caches");
     written.caches = caches.into_iter().filter(|cache| !anew && (!own_steps || cache.key.is_empty())).collect();

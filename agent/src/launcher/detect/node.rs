@@ -1,17 +1,18 @@
-//! Node.js: the package manager from its lock file, the start from `package.json`, and for a site of pages the directory it is built into.
+//! Detects Node.js projects: the package manager from the lock file, the start command from `package.json`, and a
+//! static site's output directory.
 
 use serde_json::Value;
 
 use super::tree::Tree;
 use super::{AtRun, Draft, MORE_MEMORY, Port, Undetected, port_of, site, versions};
 
-/// A package manager: its lock files, how it installs from one, and without.
+/// A package manager: its lock files and its install commands with and without one.
 struct Manager {
     name: &'static str,
     locks: &'static [&'static str],
     locked: &'static [&'static str],
     unlocked: &'static [&'static str],
-    /// Below the build's home.
+    /// Cache directory, relative to the build's home.
     cache: &'static str,
 }
 
@@ -45,10 +46,10 @@ static MANAGERS: [Manager; 4] = [
         cache: ".bun/install/cache",
     },
 ];
-/// Yarn from version 2 on takes other words.
+/// Install command of Yarn 2 and later, which has different flags.
 const BERRY: [&str; 3] = ["yarn", "install", "--immutable"];
 
-/// Scripts that start a server for whoever writes the code: nothing for others.
+/// Commands that start a development server, which is unfit for production.
 const FOR_DEVELOPERS: [&str; 13] = [
     "react-scripts start",
     "ng serve",
@@ -66,7 +67,7 @@ const FOR_DEVELOPERS: [&str; 13] = [
 ];
 const MAINS: [&str; 9] =
     ["server.js", "index.js", "app.js", "main.js", "server.mjs", "index.mjs", "src/index.js", "src/server.js", "index.ts"];
-/// From here on Node.js runs TypeScript as it is.
+/// Node.js versions that run TypeScript directly.
 const RUNS_TYPES: &str = ">= 22.18";
 
 struct Package {
@@ -99,7 +100,7 @@ impl Package {
         ["dependencies", "devDependencies"].iter().any(|kind| self.json.get(*kind).is_some_and(|all| all.get(name).is_some()))
     }
 
-    /// Whether what is installed depends on more than manifest and lock file.
+    /// Whether the installed files depend on more than the manifest and the lock file.
     fn installs_own_files(&self) -> bool {
         let scripts = ["preinstall", "install", "postinstall", "prepare", "prepublish"].iter().any(|name| self.script(name).is_some());
         let kinds = ["dependencies", "devDependencies", "optionalDependencies"];
@@ -138,7 +139,7 @@ pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
     }
 }
 
-/// The manager, whether its lock file is there, and what says so.
+/// Returns the package manager, whether its lock file exists, and the evidence.
 fn manager(tree: &Tree<'_>, package: &Package) -> Result<(&'static Manager, bool, String), Undetected> {
     let locked = |manager: &Manager| manager.locks.iter().copied().find(|lock| tree.has(lock));
     if let Some(named) = package.text("/packageManager") {
@@ -185,7 +186,7 @@ fn version(tree: &Tree<'_>, package: Option<&Package>) -> (Option<String>, Strin
     (asked.and_then(versions::range), if asked.is_some() { "engines in package.json" } else { "package.json" }.to_owned())
 }
 
-/// Installs the dependencies and runs the `build` script.
+/// Adds the steps that install dependencies and run the `build` script.
 fn install_and_build(tree: &Tree<'_>, package: &Package, draft: &mut Draft, at_run: AtRun) -> Result<&'static Manager, Undetected> {
     let (manager, is_locked, because) = manager(tree, package)?;
     let (node, node_because) = version(tree, Some(package));
@@ -209,7 +210,7 @@ fn install_and_build(tree: &Tree<'_>, package: &Package, draft: &mut Draft, at_r
             (false, true) => manager.locked,
             (false, false) => manager.unlocked,
         };
-        // Plug'n'play leaves no node_modules; packages of a workspace have their own.
+        // Plug'n'Play has no node_modules, and workspace packages have their own.
         let whole = is_locked && !berry && !package.installs_own_files() && !tree.has("pnpm-workspace.yaml");
         let fills = if whole {
             let config = [".npmrc", ".yarnrc"].iter().filter(|file| tree.has(file));
@@ -235,7 +236,7 @@ fn install_and_build(tree: &Tree<'_>, package: &Package, draft: &mut Draft, at_r
     Ok(manager)
 }
 
-/// pnpm's lock file says which major version wrote it.
+/// Infers pnpm's major version from its lock file format.
 fn of_lock(tree: &Tree<'_>, manager: &Manager) -> Option<String> {
     let text = if manager.name == "pnpm" { tree.glance("pnpm-lock.yaml")? } else { return None };
     let version = text.lines().find_map(|line| line.strip_prefix("lockfileVersion:"))?.trim().trim_matches(['\'', '"']).to_owned();
@@ -248,7 +249,7 @@ fn of_lock(tree: &Tree<'_>, manager: &Manager) -> Option<String> {
     }
 }
 
-/// What `package.json` does beside the manifest of another language: it may build pages or styles, and is never what is started.
+/// Handles `package.json` beside another language's manifest. It may build pages or styles, but is never started.
 pub(super) fn helper(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     let Some(package) = Package::read(tree)? else { return Ok(()) };
     if package.script("build").is_none() {
@@ -290,7 +291,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     start(tree, &package, manager, draft)
 }
 
-/// A site of pages that needs no server of its own, and the directory it is built into.
+/// Detects a static site that needs no server of its own. Returns its framework and output directory.
 fn pages(tree: &Tree<'_>, package: &Package) -> Option<(&'static str, String)> {
     let start = package.script("start");
     if start.is_some_and(|script| !for_developers(script)) {
@@ -339,7 +340,7 @@ fn pages(tree: &Tree<'_>, package: &Package) -> Option<(&'static str, String)> {
             .get("outputPath")
             .and_then(|path| path.as_str().or_else(|| path.get("base")?.as_str()))
             .map_or(format!("dist/{name}"), str::to_owned);
-        // The builder called `application` puts what browsers get into a directory of its own.
+        // The `application` builder puts the browser files into a subdirectory.
         let builder = project.and_then(|(_, p)| p.pointer("/architect/build/builder")?.as_str()).unwrap_or("");
         return Some(("Angular", if builder.ends_with(":application") { format!("{dir}/browser") } else { dir }));
     }
@@ -361,7 +362,7 @@ fn for_developers(script: &str) -> bool {
     FOR_DEVELOPERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || goes_on(rest)))
 }
 
-/// Frameworks that build a server, the command that starts it, and whether it finds `$PORT` by itself.
+/// Frameworks that build a server, as dependency, display name and start command.
 static SERVERS: [(&str, &str, &str); 6] = [
     ("nuxt", "Nuxt", "node .output/server/index.mjs"),
     ("next", "Next.js", "next start"),
@@ -381,12 +382,12 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
         draft.cache("Next.js", "./.next/cache");
         draft.build.leave_out.push(".next/cache".into());
     }
-    // Nest's own `start` compiles first; `start:prod` is what it means to be run with.
+    // Nest's `start` compiles first, and `start:prod` is meant for production.
     let script = ["start:prod", "start"].into_iter().find_map(|name| Some((name, package.script(name)?)));
     if let Some((name, script)) = script.filter(|(_, script)| !for_developers(script)) {
         let because = format!("the script `{name}` in package.json");
         let around = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
-        // The command itself hears signals at once; a package manager between may not pass them on.
+        // Run the command directly if possible, because a package manager may not forward signals.
         let run = if around { format!("{} run {name}", manager.name) } else { script.to_owned() };
         let (port, port_because) = match (framework, ports_of_script(tree, script)) {
             (Some((_, name, _)), _) => (Port::Given, format!("{name} looks at $PORT")),
@@ -397,7 +398,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
             tool.at_run = AtRun::SameMajor;
         }
         if run.starts_with("bun ") {
-            draft.build.tools.retain(|tool| tool.name != "node"); // bun is the one that runs it
+            draft.build.tools.retain(|tool| tool.name != "node"); // bun is the runtime
         }
         let (port, port_because) = if port == Port::None { of_dependencies(package) } else { (port, port_because) };
         draft.starts(run, because, port, port_because);
@@ -408,7 +409,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
         return Ok(());
     }
     let main = package.text("/main").map(|main| main.trim_start_matches("./").to_owned());
-    // What `main` names may only be there after the build.
+    // The file that `main` names may exist only after the build.
     let built = package.script("build").is_some();
     if let Some(main) = main.filter(|main| tree.has(main) || built) {
         return program(tree, draft, &main, "main in package.json").map(|()| or_dependencies(package, draft));
@@ -440,7 +441,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
     Ok(())
 }
 
-/// `node FILE`
+/// Sets `node FILE` as the start command.
 fn program(tree: &Tree<'_>, draft: &mut Draft, file: &str, because: &str) -> Result<(), Undetected> {
     if file.ends_with(".ts")
         && let Some(node) = draft.build.tools.iter_mut().find(|tool| tool.name == "node")
@@ -460,7 +461,7 @@ fn or_dependencies(package: &Package, draft: &mut Draft) {
     }
 }
 
-/// What the file a script runs says of the port.
+/// Infers the port from a script's command line or the file that it runs.
 fn ports_of_script(tree: &Tree<'_>, script: &str) -> Option<(Port, String)> {
     if script.contains("$PORT") {
         return Some((Port::Given, "its command line names $PORT".into()));

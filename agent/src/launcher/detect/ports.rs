@@ -1,4 +1,4 @@
-//! Where a program listens, as far as its source says.
+//! Infers from a program's source which port it listens on.
 
 use std::sync::LazyLock;
 
@@ -8,11 +8,11 @@ use serde::{Serialize, Serializer};
 /// The port a program will listen on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Port {
-    /// The one it is given in `$PORT`.
+    /// The port passed in `$PORT`.
     Given,
-    /// Always this one.
+    /// A hard-coded port.
     Fixed(u16),
-    /// None that we know of.
+    /// No known port.
     #[default]
     None,
 }
@@ -21,10 +21,11 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern of ours, used by the tests below")
 }
 
-/// The variable itself, not a constant of that name.
+/// Matches uses of the `PORT` environment variable, but not a constant with that name.
 static GIVEN: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"["'`]PORT["'`]|env\.PORT\b|\$\{?PORT\b|\bPORT\b[^;\n]*\}\s*=\s*(?:process|Deno|Bun)\.env"#));
-/// Places where a program says where it listens: `listen(3000`, `ListenAndServe(":8080"`, `("", 8000)`, `([0, 0, 0, 0], 3000)`, `port = 5000`.
+/// Matches hard-coded ports, such as `listen(3000`, `ListenAndServe(":8080"`, `("", 8000)`, `([0, 0, 0, 0], 3000)` and
+/// `port = 5000`.
 static FIXED: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"(?x)
@@ -37,11 +38,11 @@ static FIXED: LazyLock<Regex> = LazyLock::new(|| {
         "#,
     )
 });
-/// Ports of databases, queues and mail servers: a program that names one connects to it.
+/// Ports of databases, queues and mail servers. A program that names one is a client.
 const OF_OTHERS: [u16; 14] = [25, 465, 587, 1433, 2181, 3306, 5432, 5672, 6379, 9042, 9092, 9200, 11211, 27017];
 
 impl Serialize for Port {
-    /// As a project file has it: `"auto"`, a number, or nothing.
+    /// Serializes as in a project file: `"auto"`, a number or nothing.
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         match self {
             Port::Given => s.serialize_str("auto"),
@@ -51,7 +52,7 @@ impl Serialize for Port {
     }
 }
 
-/// Reads it from a piece of source.
+/// Infers the port from source text.
 pub(super) fn of(source: &str) -> Port {
     if GIVEN.is_match(source) {
         return Port::Given;

@@ -1,4 +1,4 @@
-//! A Procfile says what is started: `web: gunicorn app:app`, one line for each process.
+//! Parses a Procfile, which has one line per process, such as `web: gunicorn app:app`.
 
 use std::str::FromStr;
 
@@ -11,9 +11,9 @@ const FILE: &str = "Procfile";
 const TWICE: &str = "Procfile: `NAME` is there twice; the last line counts";
 
 pub(super) struct Procfile {
-    /// Names and command lines; `web` first, the others as they stand in the file.
+    /// Names and command lines, with `web` first and the rest in file order.
     pub processes: Vec<(String, String)>,
-    /// What runs once before each deployment.
+    /// The command that runs once before each deployment.
     pub release: Option<String>,
     pub notes: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Python: who installs the dependencies, and which of them there are. What is started is the business of `python_app`.
+//! Detects a Python project's package manager and dependencies. `python_app` decides what to start.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use toml::{Table, Value};
 use super::tree::Tree;
 use super::{AtRun, Draft, Undetected, python_app, versions};
 
-/// Files a program usually begins in, the likeliest first.
+/// Common entry-point files, most likely first.
 pub(super) const MAINS: [&str; 10] =
     ["main.py", "app.py", "server.py", "wsgi.py", "asgi.py", "start.py", "run.py", "bot.py", "hello.py", "__main__.py"];
 const MANIFESTS: [&str; 10] = [
@@ -24,20 +24,20 @@ const MANIFESTS: [&str; 10] = [
     "setup.cfg",
     "manage.py",
 ];
-/// Most files that requirements may name in each other.
+/// Maximum number of requirements files that are followed through includes.
 const INCLUDES_MAX: usize = 20;
 
 static NAME: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("a pattern of ours, used by the corpus"));
 
-/// The dependencies by their normal names, and where they stand.
+/// The project's dependencies by normalized name, and the files that declare them.
 #[derive(Default)]
 pub(super) struct Dependencies {
     names: BTreeSet<String>,
-    /// Files that decide what is installed.
+    /// The files that determine what is installed.
     files: Vec<String>,
-    /// Something of the source itself is installed, so every change of it matters.
+    /// Whether part of the source itself is installed, so that any change to it matters.
     own: bool,
-    /// Where most of them were read, for people.
+    /// The main file that declares them, for messages.
     pub from: String,
 }
 
@@ -46,24 +46,24 @@ impl Dependencies {
         self.names.contains(name)
     }
 
-    /// The first of these that is there.
+    /// Returns the first of `names` that is a dependency.
     pub fn first<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
         names.iter().copied().find(|name| self.has(name))
     }
 
-    /// `uvicorn[standard]>=0.30 ; python_version > "3.8"`
+    /// Adds a requirement such as `uvicorn[standard]>=0.30 ; python_version > "3.8"`.
     fn add(&mut self, requirement: &str) {
         let requirement = requirement.trim();
         let Some(name) = NAME.find(requirement) else { return };
         let plain = normal(name.as_str());
-        // FastAPI brings its server along if it is asked to.
+        // FastAPI's `standard` extra includes uvicorn.
         if plain == "fastapi" && requirement[name.end()..].trim_start().starts_with("[") && requirement.contains("standard") {
             self.names.insert("uvicorn".into());
         }
         self.names.insert(plain);
     }
 
-    /// A requirements file and what it includes.
+    /// Reads a requirements file and its includes.
     fn read(&mut self, tree: &Tree<'_>, path: &str) {
         if self.files.len() >= INCLUDES_MAX || self.files.iter().any(|known| known == path) {
             return;
@@ -94,7 +94,7 @@ fn normal(name: &str) -> String {
     name.to_lowercase().replace(['_', '.'], "-")
 }
 
-/// Who installs: its lock file, or what else says so.
+/// The package manager, chosen by its lock file or its configuration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Manager {
     Pip,
@@ -108,11 +108,11 @@ const LOCKS: [(&str, Manager); 4] =
     [("uv.lock", Manager::Uv), ("poetry.lock", Manager::Poetry), ("pdm.lock", Manager::Pdm), ("Pipfile.lock", Manager::Pipenv)];
 
 pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
-    // One script beside package.json makes no Python project.
+    // A single script beside package.json does not make a Python project.
     tree.first(&MANIFESTS).or_else(|| tree.first(&MAINS).filter(|_| !tree.has("package.json"))).map(str::to_owned)
 }
 
-/// `requirments.txt` beside nothing that would say the same.
+/// Detects a typo such as `requirments.txt` when there is no other dependency manifest.
 pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
     if tree.first(&MANIFESTS[..7]).is_some() {
         return None;
@@ -149,7 +149,7 @@ fn texts(value: Option<&Value>) -> Vec<String> {
     value.and_then(Value::as_array).into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
-/// The version asked for: a pin before a range.
+/// Returns the requested Python version and its source. A pin takes precedence over a range.
 fn version(tree: &Tree<'_>, project: &Table, pipfile: &Table) -> (Option<String>, String) {
     let first = |text: String| text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or("").to_owned();
     if let Some(text) = tree.text(".python-version") {
@@ -195,7 +195,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     };
     let mut all = Dependencies::default();
     if manager == Manager::Pip && !requirements {
-        // Only then could the misspelt one be meant.
+        // A misspelt file matters only in this case.
         if let Some(error) = misspelt(tree) {
             return Err(error);
         }
@@ -223,7 +223,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
 
     draft.title = "Python".into();
     let (version, version_because) = version(tree, &project, &pipfile);
-    // What is installed belongs to one minor version.
+    // Installed packages are tied to one minor version.
     draft.tool("python", version, &version_because, AtRun::SameMinor);
     draft.run_env(&[
         ("PYTHONDONTWRITEBYTECODE", "1"),
@@ -244,7 +244,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
 fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, all: &Dependencies, listed: &[String], packaged: bool) {
     const DEPENDENCIES: &str = "dependencies";
     let versions = [".python-version", "runtime.txt", ".tool-versions"].into_iter().filter(|file| tree.has(file)).map(str::to_owned);
-    // The directory of the environment is kept for as long as these files are the same.
+    // The virtual environment is cached for as long as these files are unchanged.
     let keyed = |draft: &mut Draft, files: &[&str]| {
         let files = files.iter().filter(|file| tree.has(file)).map(|file| (*file).to_owned());
         draft.keyed_cache(DEPENDENCIES, ".venv", files.chain(versions.clone()).collect());
@@ -263,7 +263,7 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
                 draft.step("install", because, &venv);
                 draft.step("install", because, &["pip", "install", "."]);
             } else if !listed.is_empty() {
-                // An application, not a package: what it needs is installed, itself it stays where it is.
+                // An application rather than a package: install its dependencies and run it in place.
                 let fills = keyed(draft, &["pyproject.toml"]);
                 draft.step_that_fills(fills, "install", because, &venv);
                 let argv: Vec<&str> = ["pip", "install"].into_iter().chain(listed.iter().map(String::as_str)).collect();
@@ -276,7 +276,7 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
         }
         Manager::Uv => {
             draft.tool("uv", None, because, AtRun::No);
-            // The node's own Python: one that uv fetched would not be there where it runs.
+            // Use the node's Python, because one that uv downloads would be missing at run time.
             draft.build_env(&[("UV_PYTHON_DOWNLOADS", "never"), ("UV_LINK_MODE", "copy"), ("UV_COMPILE_BYTECODE", "1")]);
             let locked = tree.has("uv.lock");
             let sync = if locked { vec!["uv", "sync", "--locked", "--no-dev"] } else { vec!["uv", "sync", "--no-dev"] };

@@ -1,4 +1,5 @@
-//! What a Python project starts: the application object is looked for in the source, never guessed from a file's name.
+//! Decides how to start a Python project. The application object is found in the source, never guessed from a file
+//! name.
 
 use std::sync::LazyLock;
 
@@ -17,7 +18,7 @@ fn pattern(text: &str) -> Regex {
 static ASGI: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML)\("));
 static WSGI: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(Flask|Bottle)\("));
-/// `def create_app():` in a file that makes such an object inside.
+/// Matches a factory such as `def create_app():`. It counts only in a file that also creates an application object.
 static FACTORY: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^def\s+((?:create|make|build|get)_app\w*|create_application)\("));
 static MADE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\("));
 static SETTINGS: LazyLock<Regex> = LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE["']\s*,\s*["']([\w.]+)["']"#));
@@ -27,14 +28,14 @@ static ASGI_APPLICATION: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^ASGI
 /// An application object in the source.
 struct App {
     file: String,
-    /// `app.main`
+    /// Module path, such as `app.main`.
     module: String,
-    /// `app`, or the name of the function that makes it.
+    /// Name of the object, such as `app`, or of its factory function.
     object: String,
     factory: bool,
-    /// The class: `FastAPI`
+    /// Class name, such as `FastAPI`.
     class: String,
-    /// Where modules are looked for, when it is not the root.
+    /// The import root, if it is not the project root.
     dir: Option<&'static str>,
 }
 
@@ -44,7 +45,7 @@ impl App {
     }
 }
 
-/// Python files in the usual places: the root, then packages one level down, then `src`.
+/// Lists Python files in the usual places: the root, packages one level down, then `src`.
 fn candidates(tree: &Tree<'_>) -> Vec<(String, String, Option<&'static str>)> {
     let mut found = Vec::new();
     let mut add = |dir: &str, package: &str, from: Option<&'static str>| {
@@ -97,7 +98,7 @@ fn find(tree: &Tree<'_>) -> Option<App> {
 
 pub(super) fn start(tree: &Tree<'_>, project: &Table, all: &Dependencies, draft: &mut Draft) {
     if tree.has_dir("src") && !tree.has("src/__init__.py") && !tree.dirs("src").is_empty() {
-        draft.run_env(&[("PYTHONPATH", "src")]); // packages are found where they stand
+        draft.run_env(&[("PYTHONPATH", "src")]); // import packages in place
     }
     if (all.has("django") || tree.has("manage.py"))
         && let Some(manage) = manage(tree)
@@ -114,7 +115,7 @@ pub(super) fn start(tree: &Tree<'_>, project: &Table, all: &Dependencies, draft:
     let names: Vec<&String> = scripts.into_iter().flat_map(|all| all.keys()).collect();
     let own = project.get("project").and_then(|p| p.get("name")).and_then(Value::as_str);
     let script = names.iter().find(|name| names.len() == 1 || Some(name.as_str()) == own);
-    // Installed only with the package itself.
+    // Scripts exist only if the package itself is installed.
     let installed = draft.build.steps.iter().any(|step| step.name == "package" || step.run.argv().last().is_some_and(|word| word == "."));
     if let (Some(script), true) = (script, installed) {
         return draft.starts(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "nothing says that it listens");
@@ -141,7 +142,7 @@ pub(super) fn start(tree: &Tree<'_>, project: &Table, all: &Dependencies, draft:
     }
 }
 
-/// The server among the dependencies runs the application; without one, the framework's own does.
+/// Starts the application with a server from the dependencies, or else with the framework's own.
 fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
     let App { file, module, object, factory, class, dir } = app;
     draft.title = format!("Python with {class}");
@@ -178,7 +179,7 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
         return;
     }
     match all.first(&["gunicorn", "waitress"]) {
-        // It listens on $PORT of its own accord.
+        // gunicorn reads $PORT itself.
         Some("gunicorn") => draft.serves(format!("gunicorn {call}"), format!("{because} has gunicorn")),
         Some(_) => {
             let kind = if *factory { "--call " } else { "" };
@@ -224,7 +225,7 @@ fn page(tree: &Tree<'_>, framework: &str, draft: &mut Draft) {
     }
 }
 
-/// `manage.py` at the root, or in the one directory that has it.
+/// Finds `manage.py` at the root or one directory down.
 fn manage(tree: &Tree<'_>) -> Option<String> {
     if tree.has("manage.py") {
         return Some("manage.py".into());
@@ -240,7 +241,7 @@ fn django(tree: &Tree<'_>, manage: &str, all: &Dependencies, draft: &mut Draft) 
     let settings = SETTINGS.captures(&tree.glance(manage).unwrap_or_default()).map(|found| found[1].to_owned()).unwrap_or_default();
     let project = settings.split('.').next().unwrap_or("").to_owned();
     let path = settings.replace('.', "/");
-    // `settings/production.py` often only adds to `settings/base.py`.
+    // `settings/production.py` often only extends `settings/base.py`.
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
     let files = [format!("{path}.py"), format!("{path}/__init__.py"), format!("{parent}/base.py"), format!("{path}/base.py")];
     let text: String = files.into_iter().filter_map(|file| tree.glance(&below(file))).collect();
@@ -264,7 +265,7 @@ fn django(tree: &Tree<'_>, manage: &str, all: &Dependencies, draft: &mut Draft) 
         draft.serves(format!("python {manage} runserver --noreload 0.0.0.0:$PORT"), format!("{manage}, {} has no server", all.from));
         draft.notes.push(format!("Django's own server is for development: add `gunicorn` to {}", all.from));
     }
-    // Migrations change what all copies share: once per deployment, before the first of them.
+    // Migrations change state that all replicas share, so they run once per deployment, before the first replica.
     draft.release = Some((format!("python {manage} migrate --noinput"), manage.to_owned()));
     if text.lines().any(|line| line.starts_with("STATIC_ROOT")) {
         draft.step("static files", "STATIC_ROOT in the settings", &["python", manage, "collectstatic", "--noinput"]);

@@ -1,22 +1,22 @@
-//! Rust: `Cargo.toml` names the packages, their layout names the programs.
+//! Detects Rust projects: packages from `Cargo.toml`, and binaries from the package layout.
 
 use toml::{Table, Value};
 
 use super::tree::Tree;
 use super::{AtRun, Draft, Port, Undetected, port_of, versions};
 
-/// Editions, and the first Rust that knows them.
+/// Each edition and the first Rust version that supports it.
 const EDITIONS: [(&str, &str); 3] = [("2018", "1.31"), ("2021", "1.56"), ("2024", "1.85")];
-/// Most packages of a workspace looked at.
+/// Maximum number of workspace packages examined.
 const PACKAGES_MAX: usize = 100;
 
-/// A program of a package.
+/// A package's binary target.
 struct Program {
-    /// Empty for the root package.
+    /// Package directory. Empty for the root package.
     dir: String,
     package: String,
     name: String,
-    /// Its main file.
+    /// The binary's main source file.
     file: String,
 }
 
@@ -41,7 +41,7 @@ fn texts(value: Option<&Value>) -> Vec<String> {
     value.and_then(Value::as_array).map(|list| list.iter().filter_map(|v| v.as_str().map(str::to_owned)).collect()).unwrap_or_default()
 }
 
-/// The directories of a workspace's packages; `crates/*` is all below crates.
+/// Returns the directories of a workspace's packages, expanding globs like `crates/*`.
 fn members(tree: &Tree<'_>, workspace: &Table) -> Vec<String> {
     let chosen = Some(texts(workspace.get("default-members"))).filter(|list| !list.is_empty());
     let mut found = Vec::new();
@@ -144,7 +144,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     }
     build.extend(["--bin", name]);
     draft.step("build", &chosen.file, &build);
-    // The build's directory is large; the program is all that is needed of it.
+    // `target/` is large, so keep only the binary.
     let out = format!("out/{name}");
     draft.step("keep", "the program alone goes along, not target/", &["install", "-D", &format!("target/release/{name}"), &out]);
     draft.build.leave_out.push("target".into());
@@ -170,7 +170,8 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     Ok(())
 }
 
-/// A toolchain file pins, `rust-version` is only the least.
+/// Returns the required Rust version and its source. A toolchain file pins a version, while `rust-version` is a
+/// minimum.
 fn version(tree: &Tree<'_>, manifests: &[Table], draft: &mut Draft) -> (Option<String>, String) {
     if let Some(file) = tree.first(&["rust-toolchain.toml", "rust-toolchain"]) {
         let text = tree.text(file).unwrap_or_default();
@@ -188,7 +189,7 @@ fn version(tree: &Tree<'_>, manifests: &[Table], draft: &mut Draft) -> (Option<S
     if let Some((text, file)) = versions::of_manager(tree, &["rust"]) {
         return (versions::pin(&text, 2), file.to_owned());
     }
-    // Of the package itself, or what its workspace says for all.
+    // Read a key from the package, or else from the workspace's shared settings.
     let says = |m: &Table, key: &str| {
         let own = m.get("package").and_then(|p| p.get(key)).and_then(Value::as_str);
         let shared = || m.get("workspace")?.get("package")?.get(key)?.as_str();

@@ -1,9 +1,9 @@
-//! What needs no language: a directory of files for browsers, or a script that starts everything itself.
+//! Detects projects without a language: a static site, or a `start.sh` script.
 
 use super::tree::Tree;
 use super::{AtRun, Draft, Undetected, port_of};
 
-/// Where the pages of a site may be, the most likely place first.
+/// Finds the site's document root and the evidence for it, trying the most likely places first.
 fn root(tree: &Tree<'_>) -> Option<(String, String)> {
     if let Some(text) = tree.text("Staticfile") {
         let named =
@@ -44,7 +44,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     Ok(())
 }
 
-/// Serves what a build makes for browsers: every path that is no file is the application's own.
+/// Serves a single-page application: any path that is not a file is routed to the application.
 pub(super) fn serve_app(draft: &mut Draft, dir: &str, because: &str) {
     draft.serves(format!("optimus serve {dir} --app"), because);
 }

@@ -1,4 +1,4 @@
-//! The source directory as detection sees it: names, and the beginnings of files. Bounded, whatever is in it.
+//! Detection's view of the source directory: names and the beginnings of files, with bounds that hold for any content.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,31 +6,31 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-/// Largest manifest that is read.
+/// Size of the largest manifest that is read.
 pub const MANIFEST_MAX: usize = 1 << 20;
-/// How much of a source file is looked at.
+/// Bytes read from the start of a source file.
 const GLANCE: usize = 64 << 10;
-/// Most source files looked at: enough for the usual places, and quick in a directory of any size.
+/// Maximum number of source files read. It covers the usual places and keeps detection fast in any directory.
 const GLANCES_MAX: usize = 200;
-/// Most names of one directory.
+/// Maximum number of entries in one directory.
 pub const NAMES_MAX: usize = 50_000;
 
-/// A name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub name: String,
     pub is_dir: bool,
 }
 
-/// A directory that can be looked at.
+/// Read access to a source directory.
 pub trait Listing {
-    /// What is in a directory below the source; `""` is the source itself. Nothing for one that is not there.
+    /// Lists a directory relative to the source root, which is `""`. A missing directory is empty.
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>>;
-    /// At most the first `most` bytes of a file; unset: there is none.
+    /// Reads at most the first `most` bytes of a file. Returns `None` if it does not exist.
     fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>>;
 }
 
-/// A directory of this machine.
+/// A local directory.
 #[derive(Debug, Clone)]
 pub struct Directory(pub PathBuf);
 
@@ -47,7 +47,7 @@ impl Listing for Directory {
             if entries.len() >= NAMES_MAX {
                 return Err(io::Error::other(format!("it holds more than {NAMES_MAX} names")));
             }
-            // A link counts as what it leads to; a name that is no text cannot be one we look for.
+            // Symlinks are followed. A name that is not UTF-8 cannot be one that detection looks for.
             let Ok(name) = entry.file_name().into_string() else { continue };
             let is_dir = fs::metadata(entry.path()).is_ok_and(|data| data.is_dir());
             entries.push(Entry { name, is_dir });
@@ -58,7 +58,7 @@ impl Listing for Directory {
     fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>> {
         let path = self.0.join(path);
         match fs::metadata(&path) {
-            // A pipe or a device would keep us waiting.
+            // Reading a FIFO or a device could block.
             Ok(data) if !data.is_file() => return Ok(None),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
             _ => {}
@@ -69,7 +69,7 @@ impl Listing for Directory {
     }
 }
 
-/// A listing, read once, with its first failure kept: the rest is then not worth telling.
+/// A caching view of a [`Listing`]. It records only the first read error, which makes later results meaningless.
 pub(super) struct Tree<'a> {
     listing: &'a dyn Listing,
     names: RefCell<BTreeMap<String, Vec<Entry>>>,
@@ -82,7 +82,7 @@ impl<'a> Tree<'a> {
         Tree { listing, names: RefCell::default(), glances: Cell::new(0), fault: RefCell::default() }
     }
 
-    /// What could not be read.
+    /// Returns the first read error.
     pub fn fault(&self) -> Option<String> {
         self.fault.borrow().clone()
     }
@@ -92,7 +92,7 @@ impl<'a> Tree<'a> {
         self.fault.borrow_mut().get_or_insert_with(|| format!("cannot read {path}: {why}"));
     }
 
-    /// Sorted, so that the same source always gives the same answer.
+    /// Lists a directory, sorted so that detection is deterministic.
     pub fn list(&self, dir: &str) -> Vec<Entry> {
         if let Some(known) = self.names.borrow().get(dir) {
             return known.clone();
@@ -111,7 +111,7 @@ impl<'a> Tree<'a> {
         self.list(dir).into_iter().filter(|e| !e.is_dir).map(|e| e.name).collect()
     }
 
-    /// Names of the directories in one, without hidden ones and those that hold what was installed or built.
+    /// Names of the subdirectories, without hidden ones and those that hold dependencies or build output.
     pub fn dirs(&self, dir: &str) -> Vec<String> {
         const NOT_SOURCE: [&str; 9] = ["node_modules", "target", "venv", "vendor", "dist", "build", "__pycache__", "bin", "obj"];
         let own = |e: &Entry| e.is_dir && !e.name.starts_with('.') && !NOT_SOURCE.contains(&e.name.as_str());
@@ -131,12 +131,12 @@ impl<'a> Tree<'a> {
         self.list(dir).into_iter().find(|entry| entry.name == name)
     }
 
-    /// The first of these files that is there.
+    /// Returns the first of these files that exists.
     pub fn first<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
         names.iter().copied().find(|name| self.has(name))
     }
 
-    /// A manifest: the whole text, with plain line ends.
+    /// Reads a whole manifest, with normalized line endings.
     pub fn text(&self, path: &str) -> Option<String> {
         if !self.has(path) {
             return None;
@@ -151,7 +151,7 @@ impl<'a> Tree<'a> {
         None
     }
 
-    /// The beginning of a source file; unset when enough were looked at.
+    /// Reads the start of a source file. Returns `None` once the limit on files is reached.
     pub fn glance(&self, path: &str) -> Option<String> {
         if self.glances.get() >= GLANCES_MAX || !self.has(path) {
             return None;
@@ -161,8 +161,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// Text as Windows writes it is text as well: a mark at its beginning, UTF-16 (`pip freeze > requirements.txt` in PowerShell),
-/// two characters at each line's end.
+/// Decodes text, including Windows conventions: a BOM, UTF-16 (`pip freeze > requirements.txt` in PowerShell) and CRLF.
 fn plain(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();

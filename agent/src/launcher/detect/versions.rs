@@ -1,17 +1,17 @@
-//! Versions as each language asks for them, turned into a range a constraint understands.
+//! Converts each language's version requirements to ranges that placement constraints understand.
 
 use toml::Table;
 
 use super::tree::Tree;
 
-/// A range: at least the first, below the second.
+/// A version range: at least `least` and less than `below`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Range {
     least: Vec<u64>,
     below: Option<Vec<u64>>,
 }
 
-/// The version that a file of asdf (`.tool-versions`) or mise names for a tool, and the file.
+/// Returns the version that an asdf (`.tool-versions`) or mise file sets for a tool, and that file's name.
 pub(super) fn of_manager(tree: &Tree<'_>, names: &[&str]) -> Option<(String, &'static str)> {
     if let Some(text) = tree.text(".tool-versions") {
         let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
@@ -32,15 +32,16 @@ pub(super) fn of_manager(tree: &Tree<'_>, names: &[&str]) -> Option<(String, &'s
     None
 }
 
-/// `20.11.1` with one part: `>= 20, < 21`. Hosts get fixes, so the rest of a pinned version does not count.
+/// Pins the first `parts` components: `20.11.1` with one part gives `>= 20, < 21`. The rest is ignored, because hosts
+/// get patch updates.
 pub(super) fn pin(text: &str, parts: usize) -> Option<String> {
     let numbers: Vec<u64> = numbers(text)?.into_iter().take(parts).collect();
     let below = next(&numbers);
     Some(shown(&Range { least: numbers, below: Some(below) }))
 }
 
-/// `>=3.9,<4`, `^18`, `~=3.11`, `18.x || >=20`, `1.21`: what any of the package managers writes. Alternatives become the range around
-/// them. Unset: any version will do, or we do not understand it.
+/// Parses a range in any package manager's syntax, such as `>=3.9,<4`, `^18`, `~=3.11`, `18.x || >=20` or `1.21`.
+/// Alternatives become one range that spans them. Returns `None` if any version matches or the syntax is unknown.
 pub(super) fn range(text: &str) -> Option<String> {
     let mut around: Option<Range> = None;
     for part in text.split("||") {
@@ -54,7 +55,7 @@ pub(super) fn range(text: &str) -> Option<String> {
     (found != Range::default()).then(|| shown(&found))
 }
 
-/// At least this version.
+/// Returns a range with this minimum version.
 pub(super) fn at_least(text: &str) -> Option<String> {
     numbers(text).map(|least| shown(&Range { least, below: None }))
 }
@@ -66,7 +67,7 @@ fn shown(range: &Range) -> String {
     least.into_iter().chain(below).collect::<Vec<_>>().join(", ")
 }
 
-/// Conditions that hold together, parted by commas or spaces.
+/// Intersects conditions separated by commas or spaces.
 fn all_of(text: &str) -> Option<Range> {
     let mut range = Range::default();
     let text = text.trim().split_once(" - ").map_or(text.to_owned(), |(low, high)| format!(">={low} <={high}")).replace(',', " ");
@@ -75,7 +76,7 @@ fn all_of(text: &str) -> Option<Range> {
         let digits = word.find(|c: char| c.is_ascii_digit() || matches!(c, 'v' | '*' | 'x' | 'X')).unwrap_or(word.len());
         let (own, version) = word.split_at(digits);
         if version.is_empty() {
-            sign = own; // `>= 18`: the sign stands alone
+            sign = own; // `>= 18`: the operator is a separate word
             continue;
         }
         let sign = if own.is_empty() { std::mem::take(&mut sign) } else { own };
@@ -90,14 +91,14 @@ fn all_of(text: &str) -> Option<Range> {
             "<=" => (vec![], Some(next(&parts))),
             "!=" => continue,
             "^" => {
-                // Up to the first part that is not 0.
+                // A caret fixes the components up to the first nonzero one.
                 let fixed = parts.iter().position(|part| *part != 0).map_or(parts.len(), |at| at + 1);
                 (parts.clone(), Some(next(&parts[..fixed])))
             }
             "~" | "~>" => (parts.clone(), Some(next(&parts[..parts.len().min(2)]))),
             "~=" => (parts.clone(), Some(next(&parts[..parts.len().saturating_sub(1).max(1)]))),
             "" | "=" | "==" | "===" => {
-                let parts = parts[..parts.len().min(2)].to_vec(); // fixes do not count
+                let parts = parts[..parts.len().min(2)].to_vec(); // ignore the patch level
                 (parts.clone(), Some(next(&parts)))
             }
             _ => return None,
@@ -119,7 +120,7 @@ fn next(parts: &[u64]) -> Vec<u64> {
     parts
 }
 
-/// `v20.11.1`, `3.11.*`, `1.22rc1`: the numbers it begins with. Unset: it is no version.
+/// Parses the leading numbers of a version such as `v20.11.1`, `3.11.*` or `1.22rc1`. Returns `None` if there are none.
 pub(super) fn numbers(text: &str) -> Option<Vec<u64>> {
     let text = text.trim().trim_start_matches('v');
     let mut parts = Vec::new();
