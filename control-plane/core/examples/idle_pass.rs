@@ -1,7 +1,7 @@
-//! What a look of the leader costs when nothing is to be done: `idle_pass [WORKLOADS] [COPIES]`, on one core.
+//! Measures an idle reconcile pass on one core: `idle_pass [WORKLOADS] [COPIES]`.
 //!
-//! Prints the median of 20 full passes over workloads that rest (10,000 of 3 copies unless told otherwise).
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a measurement reads the clock
+//! Prints the median of 20 full passes over workloads in steady state (by default 10,000 workloads of 3 replicas).
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // The benchmark reads the clock.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 
-/// Each figure is the best of so many rounds: other load on the machine only ever slows.
+/// Each result is the best of this many rounds, because other load on the machine can only slow a round down.
 const ROUNDS: usize = 5;
 
 fn key(workload: &str) -> WorkloadKey {
@@ -32,7 +32,7 @@ fn spec(lines: &str) -> WorkloadSpec {
     parsed.spec.workloads.into_values().next().expect("one workload")
 }
 
-/// What a production cluster has: zones, racks, disks, kernels, some cordoned, some of another architecture.
+/// Facts of node `n` in a production-like cluster, with a mix of zones, racks, disks, kernels and architectures.
 fn facts(n: usize) -> NodeFacts {
     let label = |key: &str, value: String| (key.to_owned(), value);
     NodeFacts {
@@ -82,11 +82,12 @@ impl Bench {
 
     fn id(&mut self) -> Uuid {
         self.ids += 1;
-        // Random in its tail, as real ones are: ports start there.
+        // Real IDs have random low bits, and port selection starts from them.
         Uuid::from_u128((self.ids << 32) | (self.ids.wrapping_mul(0x9E37_79B9) & 0xFFFF_FFFF))
     }
 
-    /// Placements a second of evaluations of `copies` equal copies each, all in one view.
+    /// Returns placements per second for `evaluations` workloads of `copies` identical replicas, all placed in one
+    /// view.
     fn decide(&mut self, spec: &WorkloadSpec, evaluations: usize, copies: usize) -> f64 {
         let mut best = 0f64;
         for _ in 0..ROUNDS {
@@ -108,7 +109,8 @@ impl Bench {
         best
     }
 
-    /// Deploys workloads and commits their copies, placed by the scheduler; gives seconds of deciding and of committing.
+    /// Deploys workloads, schedules their replicas and commits the placements. Returns the seconds spent scheduling and
+    /// committing.
     fn fill(&mut self, workloads: usize, copies: u32, ready: bool) -> (f64, f64) {
         let spec = Arc::new(WorkloadSpec { copies: Some(copies), ..spec("port = \"auto\"") });
         let (mut deciding, mut committing) = (0.0, 0.0);

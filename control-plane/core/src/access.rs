@@ -1,12 +1,12 @@
-//! Who may do what, and where.
+//! Role-based access control (RBAC): permissions, roles and scopes.
 //!
 //! ```text
 //! user ana ──┐                              ┌─ deploy ┐
 //!            ├─ binding ─▶ role developer ──┼─ scale  ├── in shop/prod
 //! group eng ─┘                              └─ ...    ┘
 //! ```
-//! What no binding allows is not allowed. Projects and environments are compared whole, never by how they begin. The same
-//! [`Grants`] answer a request, filter a list and explain themselves.
+//! Anything that no role binding allows is denied. Project and environment names are compared exactly, never by prefix.
+//! The same [`Grants`] authorize a request, filter a list and explain a decision.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Access, Binding, Event, EventKind, Subject};
 
-/// The roles there always are. Each may do all that those before it may.
+/// The built-in roles. Each role includes all permissions of the roles listed before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     Viewer,
@@ -58,7 +58,7 @@ impl Rank {
 
 macro_rules! permissions {
     ($($(#[doc = $about:literal])+ $name:ident = $text:literal, $rank:expr;)+) => {
-        /// What a route does, as far as access goes. Every route names exactly one.
+        /// The permission that an API route requires. Every route names exactly one.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Permission { $($(#[doc = $about])+ $name,)+ }
 
@@ -69,12 +69,13 @@ macro_rules! permissions {
                 match self { $(Permission::$name => $text),+ }
             }
 
-            /// What it is for, in a sentence.
+            /// Returns a one-sentence description of the permission.
             pub fn about(self) -> &'static str {
                 match self { $(Permission::$name => concat!($($about),+).trim_ascii()),+ }
             }
 
-            /// The least of the built-in roles that has it. No role needs, or can have, those without.
+            /// Returns the lowest built-in role with this permission. `None` means that no role needs it or can be
+            /// given it.
             pub fn rank(self) -> Option<Rank> {
                 match self { $(Permission::$name => $rank),+ }
             }
@@ -85,71 +86,71 @@ macro_rules! permissions {
 use Rank::{Admin, Developer, Operator, Viewer};
 
 permissions! {
-    /// Answered without a credential: health, version, the ways to log in, nothing else.
+    /// Available without credentials: only health, version and the login methods.
     Public = "public", None;
-    /// What everybody who is logged in may do: see who they are, change their own password, end their own sessions.
+    /// Available to every logged-in user: view their identity, change their password and end their sessions.
     Own = "own", None;
-    /// Look at workloads, copies, deployments and the cluster.
+    /// View workloads, replicas, deployments and the cluster.
     View = "view", Some(Viewer);
-    /// Deploy workloads, and steer deployments.
+    /// Deploy workloads and control deployments.
     Deploy = "deploy", Some(Developer);
-    /// Set how many copies run, and their limits.
+    /// Set replica counts and resource limits.
     Scale = "scale", Some(Developer);
-    /// Replace the copies of workloads.
+    /// Restart the replicas of workloads.
     Restart = "restart", Some(Developer);
     /// Stop workloads.
     Stop = "stop", Some(Developer);
     /// Remove workloads.
     Remove = "remove", Some(Developer);
-    /// Say, as a router, which endpoints it has taken on.
+    /// Acknowledge endpoint updates as a router.
     Route = "route", Some(Operator);
-    /// Start and cancel runs of jobs.
+    /// Start and cancel job runs.
     Run = "run", Some(Developer);
-    /// Read what workloads print, which may hold anything.
+    /// Read workload logs, which may contain sensitive data.
     Logs = "logs", Some(Developer);
-    /// Run any command in a copy.
+    /// Run any command in a replica.
     Exec = "exec", Some(Developer);
-    /// Run the commands that a workload's spec names.
+    /// Run the actions defined in a workload's spec.
     Actions = "actions", Some(Developer);
-    /// Connect to what a copy listens on.
+    /// Forward connections to a replica's ports.
     Forward = "forward", Some(Developer);
-    /// Read and write files of a copy.
+    /// Read and write a replica's files.
     Files = "files", Some(Developer);
-    /// Send a copy a signal.
+    /// Send a signal to a replica.
     Signal = "signal", Some(Developer);
-    /// Look at the hosts.
+    /// View nodes.
     Nodes = "nodes", Some(Viewer);
-    /// Label, cordon, drain and remove hosts, and move copies between them.
+    /// Label, cordon, drain and remove nodes, and move replicas between them.
     NodesAdmin = "nodes:admin", Some(Operator);
-    /// Limit what projects and environments may reserve.
+    /// Set resource quotas for projects and environments.
     Quotas = "quotas:admin", Some(Operator);
-    /// Create volumes and forget them.
+    /// Create and deregister volumes.
     Volumes = "volumes", Some(Operator);
-    /// Set secrets and remove them. Nobody reads them.
+    /// Set and remove secrets. No permission allows reading them.
     Secrets = "secrets", Some(Developer);
-    /// Let new hosts in.
+    /// Create join tokens for new nodes.
     Tokens = "tokens", Some(Operator);
-    /// Read the figures of servers, hosts and copies.
+    /// Read the metrics of servers, nodes and replicas.
     Metrics = "metrics:view", Some(Viewer);
-    /// Read what happened.
+    /// Read events.
     Events = "events", Some(Viewer);
-    /// Have other programs told of what happens.
+    /// Manage webhooks.
     Webhooks = "webhooks", Some(Operator);
-    /// Look at the servers of the control plane.
+    /// View the control plane's servers.
     Cluster = "cluster:view", Some(Viewer);
-    /// Change who they are and which of them leads.
+    /// Change server membership and transfer leadership.
     ClusterAdmin = "cluster:admin", Some(Admin);
-    /// Take everything the cluster knows away in a file, and let servers in.
+    /// Export the full cluster state to a file, and admit servers.
     Admin = "admin", Some(Admin);
-    /// Manage users, roles, and who has which; at most what one may do oneself.
+    /// Manage users, roles and role bindings, granting at most one's own permissions.
     Access = "access", Some(Admin);
-    /// Read who did what.
+    /// Read the audit log.
     Audit = "audit", Some(Admin);
-    /// Let a deployment begin in a protected or frozen environment, if somebody else asked for it.
+    /// Approve another user's deployment to a protected or frozen environment.
     Approve = "approve", Some(Operator);
     /// Set the rules of environments.
     Environments = "environments:admin", Some(Operator);
-    /// Back up data, look into backups and restore them; with `remove` also remove them.
+    /// Create, browse and restore backups; together with `remove`, also delete them.
     Backup = "backup", Some(Operator);
 }
 
@@ -159,7 +160,7 @@ impl fmt::Display for Permission {
     }
 }
 
-/// There is no such permission.
+/// Error for an unknown permission name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no permission `{0}`")]
 pub struct NoSuchPermission(pub String);
@@ -199,7 +200,7 @@ impl fmt::Debug for Permissions {
     }
 }
 
-/// Where something is, or may be done.
+/// The part of the cluster that an object belongs to or that a role binding applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Scope {
     /// The cluster itself, and every project.
@@ -209,7 +210,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// What `project` and `environment` name; an environment alone is none.
+    /// Builds a scope from optional names. Returns `None` for an environment without a project.
     pub fn new(project: Option<Name>, environment: Option<Name>) -> Option<Scope> {
         match (project, environment) {
             (None, None) => Some(Scope::Everything),
@@ -237,7 +238,7 @@ impl Scope {
         }
     }
 
-    /// Whether what holds here holds there.
+    /// Returns whether this scope equals or contains `other`.
     pub fn covers(&self, other: &Scope) -> bool {
         match self {
             Scope::Everything => true,
@@ -257,7 +258,7 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Where something happened. Whoever may read events there may read of it.
+/// Returns the scope of an event. Reading the event requires the `events` permission in that scope.
 pub fn place_of(event: &Event) -> Scope {
     use EventKind::*;
     match event.kind {
@@ -270,7 +271,7 @@ pub fn place_of(event: &Event) -> Scope {
         | CopyUpdated | RunStarted | RunEnded | RunSkipped | SecretSet | CopyEntered | Backup | EnvironmentChanged | DeploymentHeld
         | DeploymentApproved | Build => {}
     }
-    // `shop/prod/web-0`, `shop/prod`
+    // Subjects look like `shop/prod/web-0` or `shop/prod`.
     let mut names = event.subject.split('/').map(|name| Name::new(name).ok());
     match (names.next().flatten(), names.next().flatten()) {
         (Some(project), Some(environment)) => Scope::Environment(project, environment),
@@ -278,19 +279,19 @@ pub fn place_of(event: &Event) -> Scope {
     }
 }
 
-/// What one binding gives.
+/// The permissions granted by one role binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub binding: Binding,
     pub may: Permissions,
 }
 
-/// All that somebody may do.
+/// All grants of a principal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Grants(pub Vec<Grant>);
 
 impl Grants {
-    /// Those of a user: his own and those of his groups.
+    /// Returns the grants of a user and the user's groups. A disabled user has none.
     pub fn of(access: &Access, user: &UserName) -> Grants {
         match access.users.get(user) {
             Some(row) if !row.disabled => Self::held_by(access, user),
@@ -298,7 +299,7 @@ impl Grants {
         }
     }
 
-    /// The same also for one who is disabled: what they would have again.
+    /// Like [`Self::for_user`], but returns the grants that a disabled user would have if enabled again.
     pub fn held_by(access: &Access, user: &UserName) -> Grants {
         let Some(row) = access.users.get(user) else { return Grants::default() };
         let theirs = |subject: &Subject| match subject {
@@ -309,17 +310,17 @@ impl Grants {
         Grants(bindings.map(|binding| Grant { binding: binding.clone(), may: access.permissions(&binding.role) }).collect())
     }
 
-    /// The grant that allows it, if one does.
+    /// Returns a grant that allows `permission` in scope `at`, if there is one.
     pub fn by(&self, permission: Permission, at: &Scope) -> Option<&Grant> {
         self.0.iter().find(|grant| grant.may.contains(permission) && grant.binding.scope.covers(at))
     }
 
-    /// Whether it is allowed in at least one place.
+    /// Returns whether `permission` is granted in at least one scope.
     pub fn anywhere(&self, permission: Permission) -> bool {
         self.0.iter().any(|grant| grant.may.contains(permission))
     }
 
-    /// Whether they may know of a place: they may do something there, or in a part of it.
+    /// Returns whether the scope is visible: the principal has some permission in it or in a part of it.
     pub fn knows(&self, at: &Scope) -> bool {
         self.0
             .iter()
@@ -328,7 +329,7 @@ impl Grants {
 }
 
 impl Access {
-    /// What a role may do. One that is not there may do nothing.
+    /// Returns the permissions of a role. An unknown role has none.
     pub fn permissions(&self, role: &Name) -> Permissions {
         match Rank::of(role.as_str()) {
             Some(rank) => rank.permissions(),
@@ -337,7 +338,7 @@ impl Access {
     }
 }
 
-/// Those that this build knows: a newer one may have named others, which nothing here asks for.
+/// Parses permission names, skipping unknown ones. A newer version may have stored names that this build never checks.
 pub fn known(names: &BTreeSet<String>) -> Permissions {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }

@@ -1,16 +1,18 @@
-//! Times of the state that lie ahead of the clock: that of a server was wrong when it set them, or ours is now. Nobody can tell which,
-//! so nothing waits for such a time, and nothing that cannot be had again is given up for it.
+//! Handling of stored timestamps that are far in the future.
+//!
+//! Either the server that stored the timestamp had a wrong clock, or this server has one now. The two cases cannot be
+//! distinguished, so nothing waits for such a timestamp, and nothing irreplaceable is discarded because of it.
 
 use optimus_common::{Span, Timestamp};
 
-/// By so much the clocks of two servers may differ.
+/// Maximum tolerated difference between the clocks of two servers.
 const AHEAD_MAX: Span = Span::secs(3600);
 
 pub(crate) fn is_ahead(at: Timestamp, now: Timestamp) -> bool {
     at > now + AHEAD_MAX
 }
 
-/// A time of the state; one that is far ahead is as if it had never been.
+/// Returns a stored timestamp, or the epoch ("never") if it is far in the future.
 pub(crate) fn known(at: Timestamp, now: Timestamp) -> Timestamp {
     if is_ahead(at, now) { Timestamp(0) } else { at }
 }

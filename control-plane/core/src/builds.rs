@@ -1,12 +1,12 @@
-//! Which node carries out which build, when another one tries, and when a build is given up.
+//! Build scheduling: assigns builds to nodes, retries them on other nodes and fails them.
 //!
 //! ```text
-//! waiting ── a node has the tools and time ──► working ── its artifact is stored ──► succeeded
-//!    ▲                                            │ └── a step failed ──► failed
-//!    └── the node is gone, or could not do it ────┘      no node can, or several could not ──► failed
+//! waiting ── a node has the tools and a free slot ──► working ── artifact stored ──► succeeded
+//!    ▲                                                   │ └── a step failed ──► failed
+//!    └── the node is gone or could not run the build ────┘      no eligible node, or too many attempts ──► failed
 //! ```
-//! Decided from the whole state; the leader's loop asks the agents. An agent that is asked again for a build it knows only
-//! tells how that is going, so a new leader just asks.
+//! Decisions are computed from the whole state, and the leader's loop sends the requests to the agents. An agent that
+//! already knows a build only reports its progress, so a new leader can simply resend the request.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,19 +23,21 @@ use crate::reconciler::over_at;
 use crate::scheduler::{self, value_of};
 use crate::state::{Build, BuildStep, DEFAULT_POOL, Node, State};
 
-/// Builds a node works on at a time. They share its CPUs with what runs there.
+/// Maximum concurrent builds per node. Builds share the CPUs with the node's workloads.
 pub const PER_NODE_MAX: u32 = 2;
-/// Nodes that may fail to carry out a build before it is given up.
+/// Number of failed attempts on nodes after which a build fails.
 pub const TRIES_MAX: usize = 3;
-/// How long a build waits for a node that could carry it out. A node that has just come tells a little later what is installed on it.
+/// Time a build waits for an eligible node. A node that has just joined reports its installed tools after a short
+/// delay.
 pub const UNABLE_FOR: Span = Span::secs(30);
-/// And for one that could, but has no time.
+/// Time a build waits when all eligible nodes are busy.
 pub const BUSY_FOR: Span = Span::secs(3600);
-/// What a build may take beside its steps: fetching the source, packing and storing what was made.
+/// Time allowed in addition to the build steps, for fetching the source and for packing and storing the artifact.
 pub const MARGIN: Span = Span::secs(1800);
-/// Nodes named when none can.
+/// Maximum number of nodes listed in the reason when none is eligible.
 const NODES_NAMED: usize = 10;
 
+/// Result of one build scheduling pass.
 #[derive(Debug, Default, PartialEq)]
 pub struct Decision {
     pub steps: Vec<(BuildId, BuildStep)>,
@@ -50,7 +52,7 @@ impl Decision {
     }
 }
 
-/// What is to be done now; the oldest build chooses its node first.
+/// Computes the next steps for all builds. The oldest build gets a node first.
 pub fn decide(state: &State, now: Timestamp) -> Decision {
     let mut decision = Decision::default();
     let live = || state.builds.values().filter(|build| !build.phase.is_over());
@@ -118,16 +120,16 @@ fn waiting(state: &State, build: &Arc<Build>, now: Timestamp, busy: &mut BTreeMa
     decision.wake(until);
 }
 
-/// The programs that a node must have for a build.
+/// Returns the programs that a node needs for a build.
 fn tools(plan: &BuildPlan) -> Cow<'_, [Tool]> {
     match plan.dockerfile {
-        // Its agent starts one of its own. Whether the command `docker` is installed too does not matter.
+        // The agent starts its own daemon, so the `docker` command need not be installed.
         Some(_) => Cow::Owned(vec![Tool { name: "dockerd".into(), version: None, why: String::new(), at_run: AtRun::No }]),
         None => Cow::Borrowed(&plan.tools),
     }
 }
 
-/// Those that no node has in a version that will do: `node >= 20`.
+/// Lists the tools that no node has in a suitable version, such as `node >= 20`.
 fn to_install(state: &State, build: &Build) -> Option<String> {
     if state.nodes.is_empty() {
         return None;
@@ -140,13 +142,13 @@ fn to_install(state: &State, build: &Build) -> Option<String> {
 }
 
 enum Unplaced {
-    /// Nodes could, and have no time.
+    /// Eligible nodes exist, but all are busy.
     Busy,
     Unable(Reason),
 }
 
-/// The node with the fewest builds, and then with the most memory nobody has reserved; one where it came to nothing only if
-/// there is no other.
+/// Selects the node with the fewest builds, then the most unreserved memory. A node where this build has already failed
+/// is the last choice.
 fn choose(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<NodeId, Unplaced> {
     if state.nodes.is_empty() {
         return Err(Unplaced::Unable(Reason::NoNodes));
@@ -169,7 +171,7 @@ fn choose(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<
     able.iter().filter(|node| works_on(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(Unplaced::Busy)
 }
 
-/// Whether containers run somewhere; while there is no node, nobody knows that they do not.
+/// Returns whether any node can run containers. An empty cluster is assumed to be able to.
 pub fn containers_run(state: &State) -> bool {
     state.nodes.is_empty() || state.nodes.values().any(|node| runs_containers(node))
 }
@@ -178,7 +180,7 @@ fn runs_containers(node: &Node) -> bool {
     node.facts.drivers.iter().any(|driver| driver == "container")
 }
 
-/// Whether a node could carry out a build if it had time.
+/// Checks whether a node is eligible for a build, regardless of its load.
 fn suits(node: &Node, build: &Build) -> Result<(), Refusal> {
     if !node.up {
         return Err(Refusal::NodeDown);
@@ -194,7 +196,7 @@ fn suits(node: &Node, build: &Build) -> Result<(), Refusal> {
     if !build.arch.is_empty() && !build.arch.iter().any(|a| a == arch) {
         return Err(Refusal::Architecture { wanted: build.arch.join(" or "), found: arch.into() });
     }
-    // What a Dockerfile begins with comes from the node's engine.
+    // A Dockerfile's base images come from the node's container engine.
     if build.plan.dockerfile.is_some() && !runs_containers(node) {
         return Err(Refusal::DriverMissing { driver: "container".into() });
     }

@@ -1,6 +1,6 @@
-//! What differs between two states, named by what people look at.
+//! Computes which user-visible objects differ between two states.
 //!
-//! Rows are shared between states, so this costs what changed and not what there is.
+//! States share their rows, so the cost is proportional to the changes and not to the size of the state.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use optimus_common::{AllocId, DeploymentId, NodeId, WorkloadKey};
 
 use crate::state::State;
 
-/// Something whose view may be another one now.
+/// An object whose API view may have changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Changed {
     Workload(WorkloadKey),
@@ -19,14 +19,14 @@ pub enum Changed {
     Node(NodeId),
 }
 
-/// Everything whose view may differ between two states. What is gone is named too.
+/// Returns every object whose view may differ between two states, including removed objects.
 pub fn between(old: &State, new: &State) -> BTreeSet<Changed> {
     let mut changed = BTreeSet::new();
     for (before, after) in differences(&old.allocs, &new.allocs) {
         let Some(row) = after.or(before) else { continue };
         changed.insert(Changed::Copy(row.key.clone(), row.id));
         changed.insert(Changed::Workload(row.key.clone()));
-        // Its copies are part of how a deployment is doing.
+        // A deployment's progress includes its replicas.
         if let Some(id) = new.workload(&row.key).and_then(|workload| workload.deployment) {
             changed.insert(Changed::Deployment(id));
         }
@@ -45,7 +45,7 @@ pub fn between(old: &State, new: &State) -> BTreeSet<Changed> {
     }
     for (before, after) in differences(&old.builds, &new.builds) {
         let Some(row) = after.or(before) else { continue };
-        // It is why their deployments have not begun.
+        // The build is the reason why these deployments have not started.
         for workload in row.wanted_by.iter().filter_map(|key| new.workload(key)) {
             changed.extend(workload.held.map(Changed::Deployment));
         }
@@ -56,7 +56,7 @@ pub fn between(old: &State, new: &State) -> BTreeSet<Changed> {
     for (before, after) in differences(&old.nodes, &new.nodes) {
         let Some(row) = after.or(before) else { continue };
         changed.insert(Changed::Node(row.id));
-        // Copies on a node that went or came back show it.
+        // A replica's view shows whether its node is up.
         if before.map(|row| row.up) != after.map(|row| row.up) {
             for alloc in new.allocs_on(row.id).filter(|alloc| !alloc.has_ended()) {
                 changed.insert(Changed::Copy(alloc.key.clone(), alloc.id));
@@ -67,7 +67,7 @@ pub fn between(old: &State, new: &State) -> BTreeSet<Changed> {
     changed
 }
 
-/// Old and new row wherever they differ.
+/// Yields the old and new row for each key whose row differs.
 fn differences<'a, K: Ord + Clone, V: PartialEq + Clone>(
     old: &'a OrdMap<K, V>,
     new: &'a OrdMap<K, V>,

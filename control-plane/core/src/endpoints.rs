@@ -1,8 +1,8 @@
-//! Where the copies of a workload are reached, for whoever routes requests to them, and what routers have to say.
+//! Service endpoints for routers, and the routers' acknowledgements.
 //!
-//! A set is a function of the state. Its **generation** is the index at which it last changed; a router that says it has
-//! taken on a generation has taken on all up to it. A copy that serves is stopped only after every router that is
-//! heard of has taken on a set without it, or two seconds passed. `docs/endpoints.md` is the protocol.
+//! An endpoint set is a function of the state. Its **generation** is the index at which it last changed. A router that
+//! acknowledges a generation also acknowledges all earlier ones. A serving replica is stopped only after every live
+//! router has acknowledged a set without it, or after two seconds. `docs/endpoints.md` describes the protocol.
 
 use optimus_common::api::v1::{Endpoint, EndpointSet};
 use optimus_common::{Span, Timestamp, WorkloadKey};
@@ -10,18 +10,18 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use crate::ahead::known;
 use crate::state::{Alloc, RouterRow, State};
 
-/// A router that says nothing for so long is not waited for, and forgotten.
+/// A router that is silent for this long is no longer awaited, and is removed.
 pub const ROUTER_SILENT: Span = Span::secs(300);
-/// Weight of a copy where nothing is to be weighed.
+/// Weight of a replica when traffic is not split between releases.
 pub const WEIGHT_PLAIN: u32 = 100;
 
-/// The endpoints of a workload. None: there is no such workload.
+/// Returns the endpoints of a workload, or `None` if the workload does not exist.
 pub fn set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
     let workload = state.workload(key)?;
     let answers = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
     let serves = |a: &&std::sync::Arc<Alloc>| a.run && a.is_ready() && a.draining_since.is_none() && !a.ports.is_empty();
     let mut copies: Vec<&Alloc> = state.allocs_of(key).filter(serves).map(|a| &**a).collect();
-    // Control plane and node may not see each other while clients see both: better one that may be there than none.
+    // Clients may still reach a node that the control plane cannot, so a possibly dead endpoint is better than none.
     if copies.iter().any(|a| answers(a)) {
         copies.retain(|a| answers(a));
     }
@@ -43,10 +43,11 @@ pub fn set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
     Some(EndpointSet { key: key.clone(), generation, endpoints: copies.iter().map(shown).collect() })
 }
 
-/// The weights of a copy of the new and of the old release, so that all copies of the new one together get `percent`.
+/// Returns the per-replica weights of the new and old release, so that the new replicas together receive `percent` of
+/// the traffic.
 fn weights(percent: Option<u32>, count: impl Fn() -> (u32, u32)) -> (u32, u32) {
     let (Some(percent), (new, old)) = (percent, count()) else { return (WEIGHT_PLAIN, WEIGHT_PLAIN) };
-    // Who is alone gets all of it.
+    // If only one release has replicas, it gets all traffic.
     if new == 0 || old == 0 {
         return (WEIGHT_PLAIN, WEIGHT_PLAIN);
     }
@@ -60,24 +61,24 @@ fn gcd(a: u32, b: u32) -> u32 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Routers that are heard of.
+/// Returns the routers that have reported within [`ROUTER_TIMEOUT`].
 fn routers(state: &State, now: Timestamp) -> impl Iterator<Item = &RouterRow> {
     state.routers.values().filter(move |row| now.since(known(row.heard_at, now)) < ROUTER_SILENT)
 }
 
-/// Whether every router has taken on the present endpoints of a workload.
+/// Returns whether every live router has acknowledged the workload's current endpoints.
 pub(crate) fn acknowledged(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
     let generation = state.routes.get(key).copied().unwrap_or(0);
     routers(state, now).all(|row| row.generation >= generation)
 }
 
-/// Whether routers may be sending requests to a copy.
+/// Returns whether routers may be sending requests to a replica.
 pub(crate) fn is_routed(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
     let serves = alloc.run && alloc.is_ready() && !alloc.ports.is_empty();
     serves && state.nodes.get(&alloc.node).is_some_and(|n| n.up) && routers(state, now).next().is_some()
 }
 
-/// Whether every router knows that a copy gets no more requests.
+/// Returns whether every live router has acknowledged the removal of a replica.
 pub(crate) fn is_released(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
     alloc.unrouted_at.is_none_or(|generation| routers(state, now).all(|row| row.generation >= generation))
 }

@@ -1,7 +1,7 @@
-//! Every decision of the control plane, pure.
+//! The control plane's state machine and decision logic, as pure functions.
 //!
-//! Core never reads a clock, draws a random number, opens a file or a socket: what is uncertain is
-//! fixed by the proposer and comes in as an argument. `apply` gives the same state on every server.
+//! This crate never reads a clock, draws a random number, or opens a file or socket. The proposer fixes every
+//! nondeterministic input and passes it as an argument, so `apply` produces the same state on every server.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;

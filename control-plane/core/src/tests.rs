@@ -1,4 +1,4 @@
-//! The control plane's decisions against a model of agents that do as they are told, or misbehave as scripted.
+//! Tests of the control plane's decisions against model agents that either comply or fail as scripted.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ fn spec() -> WorkloadSpec {
     }
 }
 
-/// What a copy does after it was placed.
+/// The scripted behaviour of a replica after it is placed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Behaviour {
     Ready,
@@ -90,20 +90,20 @@ enum Behaviour {
     PortTaken,
 }
 
-/// A control plane with obedient agents on `nodes`.
+/// A control plane with model agents.
 struct World {
     state: State,
     now: Timestamp,
     ids: u128,
     seq: u64,
-    /// By release; ready unless scripted.
+    /// Behaviour by release. The default is `Ready`.
     behaviour: BTreeMap<u64, Behaviour>,
-    /// How release commands end; unset: they do not.
+    /// Exit code of release commands. `None` keeps them running.
     command_ends: Option<i32>,
     log: Vec<(u64, Proposal)>,
     findings: Findings,
     restless: Restless,
-    /// What the newest look asked nodes for.
+    /// Prefetch requests of the last pass.
     asked: Vec<Fetch>,
 }
 
@@ -158,7 +158,7 @@ impl World {
         self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, deployment }] })
     }
 
-    /// One look of the leader; true if it had something to do.
+    /// Runs one reconcile pass. Returns whether it produced a plan.
     fn reconcile(&mut self) -> bool {
         let mut ids = self.ids;
         let state = Arc::new(self.state.clone());
@@ -175,7 +175,7 @@ impl World {
         true
     }
 
-    /// Agents report once on everything they should do.
+    /// Lets every agent report once. Returns whether any had something to report.
     fn agents(&mut self) -> bool {
         let mut any = false;
         let nodes: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
@@ -249,7 +249,7 @@ impl World {
         Some(AllocStatus { seq: self.seq, phase, reason, last_lines, ..AllocStatus::unknown(alloc.id) })
     }
 
-    /// Lets leader and agents act until nothing changes, a second at a time, for `seconds` at most.
+    /// Advances the clock by `seconds`, running the leader and the agents to quiescence in each second.
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             for _ in 0..50 {
@@ -371,7 +371,7 @@ fn a_workload_whose_look_panicked_holds_up_no_other() {
 #[test]
 fn a_look_at_the_nodes_that_panicked_holds_up_no_workload() {
     let mut world = World::new(1);
-    // Due at every look.
+    // Rebalancing is due in every pass.
     world.apply(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) });
     let looks_at_nodes = |world: &mut World| {
         let state = Arc::new(world.state.clone());
@@ -408,7 +408,7 @@ fn what_does_not_fit_waits_and_says_why_for_each_node() {
     let workload = world.state.workload(&key("web")).unwrap().clone();
     let reason = reconciler::unplaced(&world.state, &workload, 2, world.now).unwrap();
     assert_eq!(reason.to_string(), "no node can take it: host-0: cpu: asks for 3 cores, 1 free; host-1: cpu: asks for 3 cores, 1 free");
-    // The API says so while it waits, and when it has waited too long.
+    // The API shows the reason both while waiting and after the deadline.
     assert!(view::deployment(&world.state, &world.deployment("web")).reason.unwrap().message.contains("3 cores"));
     world.run(70);
     let deployment = world.deployment("web");
@@ -505,7 +505,7 @@ fn a_failed_first_deployment_leaves_its_copies_to_be_looked_at() {
     world.run(70);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Failed);
     assert_eq!(world.copies("web").len(), 3);
-    // The same file again is another try, not "unchanged".
+    // Deploying the same file again is a retry, not a no-op.
     world.behaviour.clear();
     assert!(matches!(world.deploy("web", spec()), Applied::Deployed { ref deployments, .. } if deployments.len() == 1));
     world.run(5);
@@ -577,7 +577,7 @@ fn copies_of_a_lost_node_are_replaced_where_there_is_room() {
     world.run(2);
     let elsewhere = world.copies("web").iter().filter(|a| a.node != lost && a.is_ready()).count();
     assert_eq!(elsewhere, 2);
-    // It comes back: each slot keeps one copy.
+    // When the node returns, each slot keeps one replica.
     let name = world.state.nodes[&lost].facts.name.clone();
     world.apply(Command::NodeUp { node: lost, facts: facts(&name) });
     world.run(3);
@@ -615,7 +615,8 @@ fn a_retried_request_has_one_effect() {
     assert_eq!(restart(&mut world, 2), Applied::Refused(Refusal::RequestReused));
 }
 
-/// The table of answers is bounded in number too: the oldest go first. It is part of the state, so it survives a snapshot.
+/// The number of stored results is bounded, and the oldest are evicted. They are part of the state, so they survive a
+/// snapshot.
 #[test]
 fn answers_are_kept_for_the_newest_requests() {
     let mut world = World::new(1);
@@ -640,7 +641,7 @@ fn answers_are_kept_for_the_newest_requests() {
     assert_ne!(restart(&mut world), first, "the oldest answer has gone");
 }
 
-/// To forget one before its day is over would make a retry a second change.
+/// Evicting a result before its day is over would let a retry take effect twice.
 #[test]
 fn answers_to_keys_are_kept_for_a_day_and_who_sends_too_many_is_told_so() {
     let mut world = World::new(0);
@@ -730,12 +731,12 @@ fn an_end_for_want_of_memory_is_told_as_that_also_when_the_next_start_came_at_on
     let oom = Some(optimus_common::reason::Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
     let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(3) };
     let old = AllocStatus::clone(copy.status.as_ref().unwrap());
-    // One report tells of the end and of the next start.
+    // One report covers both the exit and the restart.
     let status = AllocStatus { seq: old.seq + 1, last_exit: Some(exit), ready: false, reason: Some(Reason::Starting), restarts: 1, ..old };
     world.apply(Command::Report { node: copy.node, statuses: vec![status], gone: vec![] });
     let events: Vec<String> = world.state.events.values().filter(|e| e.kind == EventKind::CopyExited).map(|e| e.words()).collect();
     assert_eq!(events, ["out of memory: killed at its limit of 64 MiB (peak 64 MiB) after 3s"]);
-    // And to whoever asks before it is ready again.
+    // The explanation also shows it until the replica is ready again.
     let told = view::explain_allocation(&world.state, &world.copies("web")[0], world.now).summary;
     assert!(told.ends_with(&events[0]), "{told}");
 }
@@ -786,7 +787,7 @@ fn a_server_joins_once_per_token_and_its_id_is_never_given_again() {
     assert!(matches!(apply(&mut state, admit(Some(servers), 2, 2)), Applied::Unchanged { .. }), "a retry burns no second use");
     let second = *state.servers.keys().max().unwrap();
 
-    // A version is raised only to what all understand, and commands wait for it.
+    // The version is raised only to what all servers support, and newer commands are rejected until then.
     assert!(matches!(apply(&mut state, Command::RemoveServer { id: second }), Applied::Refused(Refusal::NotYet { .. })));
     assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 3 }), Applied::Unchanged { .. }));
     assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 2 }), Applied::Done { .. }));
@@ -817,7 +818,7 @@ fn copies_of_a_node_that_came_back_do_not_hold_the_room_another_slot_waits_for()
     world.deploy("db", fixed(2, 1));
     world.reconcile();
     assert_eq!(world.copies("db").len(), 2, "one of them on the node that does not answer");
-    // It comes back in the same moment as another release wants a second copy: both nodes' ports are held in slot 0.
+    // The node returns just as a new release needs a second replica, so slot 0 holds the port on both nodes.
     world.apply(Command::NodeUp { node, facts: facts(&name) });
     world.deploy("db", fixed(3, 2));
     world.run(30);

@@ -1,13 +1,14 @@
-//! Whether two servers hold the same state, for who asks at every step.
+//! Incremental comparison of two servers' states, for callers that compare at every step.
 //!
-//! Each server builds its tables by itself: equal ones of two servers share no row, and `==` reads them all. But a state shares with the
-//! one before it what has not changed. So servers that were equal once are so still if their tables have changed alike since.
+//! Each server builds its own tables, so equal tables share no rows and `==` must read them all. However, a state
+//! shares unchanged rows with its predecessor. Two states that were equal are therefore still equal if their tables
+//! have changed in the same way.
 
 use std::sync::Arc;
 
 use crate::state::State;
 
-/// Two equal states, one of each server.
+/// Remembers the last pair of equal states of two servers.
 #[derive(Debug, Clone, Default)]
 pub struct Twins {
     one: State,
@@ -15,17 +16,18 @@ pub struct Twins {
 }
 
 impl Twins {
-    /// Two servers that both hold `state`.
+    /// Starts from two servers that both hold `state`.
     pub fn of(state: &State) -> Self {
         Self { one: state.clone(), other: state.clone() }
     }
 
-    /// What `==` says of the two. Costs what has changed since they were equal the last time, and not what there is.
+    /// Equivalent to `==`, but costs time in proportion to the changes since the states were last equal.
     pub fn are_equal(&mut self, one: &State, other: &State) -> bool {
         if one.index != other.index {
             return false;
         }
-        // A table that has changed alike is given to both, and `==` passes over it. All others it reads.
+        // A table with identical changes is shared between both sides, so that `==` skips it. All other tables are
+        // compared in full.
         let mut rest = one.clone();
         macro_rules! share {
             ($($($table:ident).+),+ $(,)?) => {$(

@@ -1,4 +1,6 @@
-//! From rows of the state to what the API shows. Pure; rows are destructured, so that a new field stops the build here.
+//! Converts state rows to API types.
+//!
+//! The conversions are pure. They destructure each row, so that a new field causes a compile error here.
 
 mod backups;
 mod builds;
@@ -37,11 +39,11 @@ mod releases;
 pub use deployments::deployment;
 pub use releases::release;
 
-/// Events shown with an explanation.
+/// Number of events included in an explanation.
 const EVENTS_SHOWN: usize = 10;
-/// Nodes judged in an explanation.
+/// Number of nodes evaluated in an explanation.
 const NODES_SHOWN: usize = 10;
-/// Endpoints listed with a workload.
+/// Number of endpoints listed with a workload.
 const ENDPOINTS_SHOWN: usize = 20;
 
 pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload {
@@ -62,9 +64,9 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
     let allocs = live(state, row);
     let current = state.release(key, *release);
     let (phase, wanted, ready) = fleet::phase(state, row, current, &allocs);
-    // With a copy ready in each of its slots, none of a service is missing.
+    // If every slot of a service has a ready replica, none is unplaced.
     let is_whole = ready >= wanted && current.is_some_and(|r| r.spec.kind == Kind::Service);
-    // Restarts of its copies, and a condition of a copy that is ready all the same (a full log disk).
+    // Also report restarts, and problems of replicas that are still ready, such as a full log disk.
     let reason = why_not_ready(state, row, &allocs, is_whole, now)
         .or_else(|| allocs.iter().find_map(|a| a.status.as_ref()?.reason.clone()).filter(|r| !r.is_calm()))
         .or_else(|| crate::backups::concern(state, key));
@@ -80,7 +82,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         created_at: *created_at,
         updated_at: *updated_at,
         revision: *revision,
-        // A row without its release cannot be made: both are written by one command.
+        // A workload always has its release, because one command writes both.
         spec: current.map_or_else(|| Arc::new(missing_spec()), |r| r.spec.clone()),
         deployment: state.newest_deployment(row).map(|d| deployment(state, d)),
         reason: if phase == WorkloadPhase::Stopped { None } else { reason.as_ref().map(ReasonView::from) },
@@ -89,7 +91,7 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
     }
 }
 
-/// An empty spec, for a release that is not there.
+/// Returns a placeholder spec for a missing release.
 fn missing_spec() -> optimus_common::spec::WorkloadSpec {
     use optimus_common::Span;
     use optimus_common::spec::*;
@@ -123,15 +125,16 @@ fn missing_spec() -> optimus_common::spec::WorkloadSpec {
     }
 }
 
-/// The copies of a workload that have not ended, by slot: what most of its figures are made of.
+/// Returns a workload's allocations that have not ended, ordered by slot.
 fn live<'a>(state: &'a State, row: &'a Workload) -> Vec<&'a Arc<Alloc>> {
     state.allocs_of(&row.key).filter(|a| !a.has_ended()).collect()
 }
 
-/// How many copies a workload should have now, and how many of those that are [`live`] are ready. `release`: the one that should run.
+/// Returns a workload's desired replica count, and how many of its [`live_allocs`] are ready. `release` is the target
+/// release.
 fn wanted_and_ready(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (u32, u32) {
     let ready = |a: &&&Arc<Alloc>| a.run && a.is_ready() && is_current(state, a);
-    // While a copy moves, two of them in a slot count once.
+    // During a replacement, two allocations in one slot count once.
     let slots_ready = || {
         let mut slots: Vec<u32> = live.iter().filter(|a| a.index < row.copies).filter(ready).map(|a| a.index).collect();
         slots.dedup();
@@ -152,7 +155,7 @@ fn is_current(state: &State, alloc: &Alloc) -> bool {
     state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }
 
-/// The most telling reason why a workload has not all its copies ready. `is_whole`: it is known that it lacks none.
+/// Returns the most relevant reason why not all replicas are ready. `all_placed` means that no replica is missing.
 fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], is_whole: bool, now: Timestamp) -> Option<Reason> {
     if row.stopped {
         return None;
@@ -171,7 +174,7 @@ fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], is_whole: 
     unplaced.or_else(|| operate::job_trouble(state, row, state.release(&row.key, row.release))).or(calm)
 }
 
-/// Why a copy is not running and ready; unset when it is.
+/// Returns why an allocation is not running and ready, or `None` if it is.
 fn allocation_reason(state: &State, alloc: &Alloc) -> Option<Reason> {
     let node = state.nodes.get(&alloc.node);
     if let Some(node) = node.filter(|n| !n.up && !alloc.has_ended()) {
@@ -180,7 +183,7 @@ fn allocation_reason(state: &State, alloc: &Alloc) -> Option<Reason> {
     match (&alloc.status, alloc.run) {
         (None, true) => Some(Reason::WaitingForNode { node: node.map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone()) }),
         (Some(status), true) => status.why(),
-        // Why it ended by itself says more than why it is no longer wanted.
+        // An allocation's own failure is more informative than the reason for stopping it.
         (status, false) => {
             let reported = status.as_ref().and_then(|s| s.reason.clone());
             reported.filter(|r| !r.is_calm()).or_else(|| alloc.stop_reason.clone())
@@ -241,10 +244,11 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
     }
 }
 
-/// Milliseconds. A node that is up is seen all the time; told more finely, no answer would ever be the one a client has.
+/// Resolution of `last_seen`, in milliseconds. A live node is seen continuously, so a finer value would make every
+/// response differ from the client's cached one.
 const SEEN_EVERY: u64 = 10_000;
 
-/// `now` stands in for when a node that is up was last seen: its lease says it is there.
+/// Converts a node. A node that is up counts as last seen at `now`, because it holds a valid lease.
 pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
     let Node {
         id,
@@ -324,7 +328,7 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
 
 pub fn event(row: &Event) -> api::Event {
     let Event { index, n, at, kind, subject, message: _, reason, what: _ } = row;
-    // The stored name of a kind is its public name.
+    // The stored name of an event kind is also its public name.
     let kind = serde_name(kind);
     api::Event {
         index: *index,
@@ -388,7 +392,7 @@ fn serde_name(kind: &crate::state::EventKind) -> String {
     .to_owned()
 }
 
-/// Why a workload is as it is.
+/// Explains a workload's current status.
 pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::Explanation {
     let shown = workload(state, row, now);
     let key = &row.key;
@@ -439,7 +443,7 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     }
 }
 
-/// What each node says to one more copy, best first: the terms of its score, or which rule it fails and by how much.
+/// Describes how each node rates one more replica, best first: its score terms, or the check it fails and by how much.
 fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<String> {
     let Some(release) = state.release(&row.key, row.release).filter(|_| !row.stopped) else { return vec![] };
     let judged = scheduler::judge(state, &row.key, &release.spec, now);
@@ -461,7 +465,7 @@ fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<Stri
     lines
 }
 
-/// Why a copy is as it is.
+/// Explains an allocation's current status.
 pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Explanation {
     let shown = allocation(state, row);
     let name = row.name();
@@ -525,7 +529,7 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
     }
 }
 
-/// A copy outlives its workload's row for an instant at most; it is shown under a removed one.
+/// Returns a placeholder workload for an allocation that has briefly outlived its workload's row.
 fn workload_of_orphan(row: &Alloc) -> api::Workload {
     api::Workload {
         id: None,
@@ -558,9 +562,10 @@ fn whole_seconds(span: optimus_common::Span) -> optimus_common::Span {
     optimus_common::Span(span.0 / 1000 * 1000)
 }
 
-/// A deployment of the workload that goes on only when a person does something.
+/// Describes a deployment of the workload that needs user action to continue, if any.
 fn waits_for_somebody(state: &State, row: &Workload) -> Option<String> {
-    // Others wait for nodes: why exactly is found out by asking each of them, which takes too long for thousands of deployments.
+    // Other phases wait for nodes. Finding their exact reason checks every node, which is too slow for thousands of
+    // deployments.
     let may_wait = |d: &Deployment| match d.phase {
         DeploymentPhase::Held | DeploymentPhase::Building | DeploymentPhase::Preparing => true,
         DeploymentPhase::Promoting => d.keeps_old(),
@@ -575,7 +580,7 @@ fn waits_for_somebody(state: &State, row: &Workload) -> Option<String> {
     })
 }
 
-/// The fleet in one answer; none before the cluster exists.
+/// Summarizes the cluster's status. Returns `None` before the cluster is created.
 pub fn status(
     state: &State,
     leader: Option<u64>,

@@ -1,7 +1,7 @@
-//! Copies of backups in further places: what is missing where, and when it is copied.
+//! Replication of backups to secondary destinations: which backups are missing, and when to copy them.
 //!
-//! Each place takes what came after the newest it has, oldest first. So nothing that was removed there for its age comes
-//! back, and a place that was away catches up.
+//! Each destination receives the backups that are newer than its newest copy, oldest first. Backups that expired there
+//! are therefore not copied again, and a destination that was offline catches up.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use optimus_common::{Span, Timestamp};
 use super::known;
 use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint};
 
-/// Copied by one run.
+/// Maximum number of backups copied by one run.
 const AT_ONCE: usize = 20;
-/// Pause after a try that failed, or that nobody wanted.
+/// Delay after an attempt that failed or was cancelled.
 const AGAIN_AFTER: Span = Span::secs(1800);
 
-/// How the copies in one place are.
+/// Replication status of one destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copies {
-    /// When the data of the newest one was so.
+    /// Point in time captured by the newest copy.
     pub newest: Option<Timestamp>,
-    /// Backups that are not there yet.
+    /// Number of backups not yet copied.
     pub missing: usize,
-    /// Why the last try has failed.
+    /// Error of the last attempt, if it failed.
     pub failed: Option<String>,
 }
 
@@ -40,9 +40,9 @@ fn newest<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<RecoveryPoint>> {
 
 fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
     let copied: BTreeSet<_> = row.points.iter().filter(|point| point.copies_in() == Some(to)).map(|point| point.copy_of.as_ref()).collect();
-    // By their order: a time may be that of a clock that was ahead.
+    // Compare by position, because a timestamp may come from a clock that was ahead.
     let last = row.points.iter().rposition(|point| copied.contains(&Some(&point.snapshot)));
-    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.known_at); // the originals are gone
+    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.known_at); // The originals have been removed.
     let later = row.points.iter().skip(last.map_or(0, |last| last + 1)).filter(|point| point.copy_of.is_none());
     later.filter(move |point| from.is_none_or(|from| point.known_at > from))
 }
@@ -57,7 +57,7 @@ pub fn copies(row: &BackupRow, to: &str) -> Copies {
     }
 }
 
-/// The snapshots to copy next, all of one repository.
+/// Returns the snapshots to copy next, all from the same repository.
 pub fn to_copy(row: &BackupRow, to: &str) -> Vec<String> {
     let mut missing = missing(row, to).peekable();
     let Some(first) = missing.peek().copied() else { return vec![] };

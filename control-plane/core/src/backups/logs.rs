@@ -1,4 +1,4 @@
-//! Logs of databases that are backed up continuously: who has one, and where it goes.
+//! Continuous backups: which workloads archive a write-ahead log (WAL), and to which destinations.
 
 use optimus_common::backup::place::Place;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
@@ -6,23 +6,24 @@ use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 use super::{known, places, policy};
 use crate::state::{BackupRow, BackupStep, BackupTask, State, Trigger};
 
-/// How old the oldest change that is nowhere else may be, where the policy does not say (`rpo`).
+/// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
 const UNSAVED_MAX: Span = Span::secs(15 * 60);
-/// A log that has gaps again and again costs a backup no more often than this.
+/// Minimum interval between base backups triggered by repeated WAL gaps.
 const BASE_EVERY: Span = Span::secs(5 * 60);
 
-/// What there is to see to.
+/// WAL archiving settings of one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
-    /// The node with the database.
+    /// The node that hosts the database.
     pub node: NodeId,
-    /// Where it goes beside the node's own directory, and from which backup on.
+    /// Destinations other than the node's own directory, each with the time of its oldest base backup.
     pub places: Vec<(String, Timestamp)>,
-    /// How much may be lost.
+    /// Maximum acceptable data loss.
     pub most: Span,
 }
 
-/// The log of a workload, also before there is a backup that it continues: until then nothing of it is kept.
+/// Returns the WAL archiving settings of a workload. They exist even before the first base backup, but no WAL is kept
+/// until then.
 pub fn log_of(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Log> {
     let (_, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
     let continued = || row.points.iter().filter(|point| point.continuous);
@@ -35,13 +36,14 @@ pub fn log_of(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<Log> 
     })
 }
 
-/// Whether no backup leads to the present: the log has a gap before `begins`, and none was made since.
+/// Returns whether the WAL has a gap before `begins` and no base backup has been made since, so that no backup can be
+/// replayed to the present.
 pub fn is_cut_off(row: &BackupRow, begins: Timestamp) -> bool {
     let newest = row.points.iter().filter(|point| point.continuous).map(|point| point.at).max();
     newest.is_some_and(|newest| newest < begins)
 }
 
-/// Asks for the backup that such a log goes on from.
+/// Requests a new base backup after a WAL gap.
 pub fn new_base(key: &WorkloadKey, row: &BackupRow, begins: Timestamp, now: Timestamp) -> Option<BackupStep> {
     let last = row.runs.iter().rev().find(|run| run.task == BackupTask::Backup);
     let may_begin = last.is_none_or(|run| run.phase.is_final() && now.since(known(run.created_at, now)) >= BASE_EVERY);

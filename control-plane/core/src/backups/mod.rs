@@ -1,7 +1,8 @@
-//! What is to be done about backups: which instants of a schedule get one, whose turn it is, which old ones may go.
+//! Backup scheduling: decides which scheduled times get a backup, which run goes next and which old backups expire.
 //!
-//! Decided from the whole state, like everything; the leader's loop asks the agents. A run has one id for its life, and an
-//! agent that is asked for it again only tells how it is going: so a new leader just asks.
+//! Decisions are computed from the whole state, and the leader's loop sends the requests to the agents. A run keeps one
+//! ID for its lifetime. An agent that receives the same request again only reports progress, so a new leader can simply
+//! resend it.
 
 mod copies;
 mod logs;
@@ -34,16 +35,18 @@ pub use starting::{has_started, was_disturbed};
 use times::Times;
 pub use unwanted::{HOLD, lost_with};
 
-/// A run whose node does not answer, or whose workload does not stop, has failed after so long.
+/// A run fails after this long if its node is unreachable or its workload does not stop.
 pub const START_WITHIN: Span = Span::secs(3600);
 const DAY: Span = Span::secs(24 * 3600);
-/// Old backups are removed at most so often: nobody else may write meanwhile.
+/// Minimum interval between removals of old backups, because a removal blocks all other writers.
 const FORGET_EVERY: Span = Span::secs(20 * 3600);
-/// Of more backups than this, in all places, the oldest are removed whatever the policy says, and sooner. The state has no room for many
-/// more: what it forgot by itself would stay in its repository for ever.
+/// Above this many recovery points across all destinations, the oldest are removed regardless of the policy and at a
+/// shorter interval. The state cannot hold many more, and a point dropped from the state would stay in its repository
+/// forever.
 const CROWDED: usize = POINTS_MAX - 500;
 const FORGET_SOON: Span = Span::secs(3600);
 
+/// Result of one backup scheduling pass.
 #[derive(Debug, Default, PartialEq)]
 pub struct Decision {
     pub steps: Vec<(WorkloadKey, BackupStep)>,
@@ -58,11 +61,11 @@ impl Decision {
     }
 }
 
-/// `new_id` gives ids of deployments, ordered by their creation.
+/// Computes the next steps for all backups. `new_id` must return deployment IDs that sort by creation time.
 pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> DeploymentId) -> Decision {
     let mut decision = Decision::default();
     let working = state.backups.iter().flat_map(|(key, row)| row.live().map(move |run| (key, row, run)));
-    // One at a time in each repository.
+    // Only one run at a time may use a repository.
     let mut busy: BTreeSet<(String, VaultKey)> = working
         .filter(|(_, _, run)| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
         .filter_map(|(key, row, run)| Some(places::repositories(state, key, row, &run.task, run.node?)))
@@ -70,7 +73,7 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
         .collect();
     let mut repositories = BTreeSet::new();
     for (key, row) in &state.backups {
-        // The first workload of each repository sees to its checks.
+        // The first workload of each repository is responsible for its checks.
         let mut first = |point: &RecoveryPoint| repositories.insert((VaultKey::of(key), point.repository()));
         let wanted = policy(state, key).map(|(release, policy)| (release, Times::of(policy, now)));
         let is_shut = wanted.as_ref().is_some_and(|(_, times)| times.shut_until.is_some());
@@ -81,7 +84,7 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
         {
             decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Request }));
         }
-        // What waits for its part of the day lets others go first.
+        // A run that waits for its backup window does not block other runs.
         let under_way = row.live().find(|run| run.phase != BackupPhase::Waiting);
         let next = || row.live().find(|run| !is_shut || run.trigger != Trigger::Schedule);
         if let Some(run) = under_way.or_else(next) {
@@ -91,13 +94,14 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
     decision
 }
 
-/// What the workload says of its backups now.
+/// Returns the workload's current release and backup policy.
 pub fn policy<'a>(state: &'a State, key: &WorkloadKey) -> Option<(&'a Arc<Release>, &'a BackupPolicy)> {
     let workload = state.workload(key).filter(|w| !w.removing)?;
     let release = state.release(key, workload.release)?;
     Some((release, release.spec.backup.as_deref()?))
 }
 
+/// Adds the steps that the policy makes due: backups, replication, retention and verification.
 fn schedule(
     state: &State,
     key: &WorkloadKey,
@@ -124,7 +128,8 @@ fn schedule(
     if let Some(opens) = times.shut_until {
         decision.wake(opens);
     }
-    // What a leader has decided whose clock was far ahead stays decided. Until it is past, the runs tell which instants had a backup.
+    // A decision by a leader whose clock was far ahead cannot be undone. Until that time has passed, the run history
+    // shows which scheduled times had a backup.
     let is_ahead = known(row.decided, now) < row.decided;
     let (decided, next) = if is_ahead {
         let backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
@@ -138,7 +143,7 @@ fn schedule(
         if now < begin {
             decision.wake(begin);
         } else if times.shut_until.is_none() {
-            // Of several that were missed the newest is made up for, if any.
+            // If several times were missed, at most the newest is caught up.
             let (at, is_missed) = times.due(key, decided, next, now);
             let (id, start) = (scheduled_run_id(key, at), !is_missed && !row.live().any(|run| run.task == BackupTask::Backup));
             if !is_ahead {
@@ -168,9 +173,9 @@ fn schedule(
     proving::look(state, key, row, &times, now, is_first, decision);
 }
 
-/// The removal of old backups that is due: of those of one repository.
+/// Returns the retention task that is due, if any. One task covers a single repository.
 fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Option<BackupTask> {
-    // Copies are counted by themselves in each place: one that lags keeps as many as the others.
+    // Retention is counted per destination, so a lagging destination keeps as many copies as the others.
     let mut places: Vec<Option<&String>> = vec![None];
     for copy in row.points.iter().filter(|point| point.copy_of.is_some()) {
         if !places.contains(&copy.to.as_ref()) {
@@ -182,7 +187,7 @@ fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestam
     places.into_iter().find_map(|place| {
         let there = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == place;
         let mut last = row.runs.iter().rev().filter(|run| match &run.task {
-            // One that somebody asked for puts none of these off.
+            // A manual removal does not postpone a scheduled one.
             BackupTask::Forget { copies_in, .. } => run.trigger == Trigger::Schedule && copies_in.as_ref() == place,
             _ => false,
         });
@@ -199,15 +204,15 @@ fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestam
             snapshots = oldest.filter(may_go).map(str::to_owned).collect();
         }
         let known = |id: &String| points.iter().find(|point| point.snapshot == *id);
-        // A run that waits for a node would hold up the next backups.
+        // A run that waits for a node would block the next backups.
         let first = snapshots.iter().filter_map(known).find(|point| is_in_reach(state, point))?;
         snapshots.retain(|id| known(id).is_some_and(|point| point.is_with(first)));
         Some(BackupTask::Forget { snapshots, copies_in: place.cloned() })
     })
 }
 
-/// What is next for the oldest run that is not over.
-#[allow(clippy::too_many_arguments)] // one caller, which has all of them
+/// Decides the next step of the oldest unfinished run.
+#[allow(clippy::too_many_arguments)] // The only caller has all of these at hand.
 fn turn(
     state: &State,
     key: &WorkloadKey,
@@ -219,7 +224,7 @@ fn turn(
     decision: &mut Decision,
 ) {
     let (number, until) = (run.number, known(run.since, now) + START_WITHIN);
-    // What was stopped for it is started again.
+    // A workload that was stopped for the run is started again.
     let mut fail = |why: String| (key.clone(), BackupStep::End { number, outcome: Err(why), start: run.stopped.then(&mut *new_id) });
     match run.phase {
         BackupPhase::Waiting => {
@@ -243,7 +248,7 @@ fn turn(
             }
             let repositories = places::repositories(state, key, row, &run.task, node);
             if repositories.iter().any(|repository| busy.contains(repository)) {
-                return; // the end of the other brings the next look
+                return; // The end of the other run triggers the next pass.
             }
             busy.extend(repositories);
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
@@ -274,22 +279,22 @@ fn turn(
     }
 }
 
-/// Whether the workload must not run meanwhile.
+/// Returns whether the workload must be stopped during the task.
 fn must_rest(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
     match task {
         BackupTask::Backup => policy(state, key).is_some_and(|(_, policy)| policy.consistency == Consistency::Stopped),
-        // What a command takes back, it takes back in a copy that runs.
+        // A dump is restored by a command inside a running replica.
         BackupTask::Restore { in_place, .. } => *in_place && !is_dumped(state, key),
         _ => false,
     }
 }
 
-/// Whether a backup of the workload is what a command prints.
+/// Returns whether the workload is backed up by capturing the output of a dump command.
 pub fn is_dumped(state: &State, key: &WorkloadKey) -> bool {
     policy(state, key).is_some_and(|(_, policy)| policy.dump.is_some())
 }
 
-/// The volumes that a backup of the workload saves.
+/// Returns the volumes included in the workload's backups.
 pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
     let chosen = policy(state, key).map(|(_, policy)| policy.volumes.clone()).unwrap_or_default();
     if !chosen.is_empty() || is_dumped(state, key) {
@@ -298,7 +303,7 @@ pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
     state.workload(key).and_then(|w| state.release(key, w.release)).map(|r| r.spec.placement.volumes.clone()).unwrap_or_default()
 }
 
-/// What a task backs up: volumes, and directories of its node.
+/// Returns the volumes and host directories that a task backs up.
 pub fn saved_by(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
     match task {
         BackupTask::Save { directories, .. } => (vec![], directories.clone()),
@@ -306,7 +311,7 @@ pub fn saved_by(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Nam
     }
 }
 
-/// The backup whose repository a task is about; none for a new backup.
+/// Returns the recovery point whose repository the task uses, or `None` for a new backup.
 pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<RecoveryPoint>> {
     let by_id = |id: &String| row.known_point(id);
     match task {

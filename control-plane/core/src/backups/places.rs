@@ -1,7 +1,8 @@
-//! Where repositories are, and which node can get there.
+//! Locates backup repositories and selects the node for a backup task.
 //!
-//! One in a directory is its node's. One that another node keeps is reached by the nodes that have a run to do with it, and
-//! what removes something from it is done by its keeper. A bucket is open to every node.
+//! A repository in a directory belongs to that directory's node. A repository hosted by another node is accessible to
+//! nodes with a run that needs it, but only the hosting node removes data from it. A bucket is accessible to every
+//! node.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 use super::{is_dumped, log_of, point_of, policy, saved_by, volumes_of};
 use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint, State, VaultKey, VolumeKey};
 
-/// The one node that is called so.
+/// Returns the node with this name. Fails unless there is exactly one.
 pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
     let mut found = state.nodes.iter().filter(|(_, node)| node.facts.name == name).map(|(id, _)| *id);
     match (found.next(), found.next()) {
@@ -22,7 +23,7 @@ pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
     }
 }
 
-/// The node that keeps a repository for others, if it is in such a place.
+/// Returns the node that hosts the repository, if the destination `to` is a node.
 pub fn keeper_for(state: &State, to: Option<&str>) -> Option<Result<NodeId, String>> {
     match Place::read(to?) {
         Ok(Place::Node(name)) => Some(node_named(state, &name)),
@@ -30,7 +31,7 @@ pub fn keeper_for(state: &State, to: Option<&str>) -> Option<Result<NodeId, Stri
     }
 }
 
-/// The node that works on the repository of a backup, when it does not matter which.
+/// Selects a node to work on the repository of a recovery point, for tasks that do not need a particular node.
 pub fn holder(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
     if let Some(keeper) = keeper_for(state, point.to.as_deref()) {
         return keeper;
@@ -42,7 +43,7 @@ pub fn holder(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
     Ok(state.nodes.keys().find(|node| up(node)).copied().unwrap_or(point.node))
 }
 
-/// Whether the node with the repository of a backup was removed from the cluster, and all that it has with it.
+/// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
 pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
     match point.to.as_deref().map(Place::read) {
         Some(Ok(Place::Node(name))) => state.nodes.values().all(|node| node.facts.name != name),
@@ -51,7 +52,7 @@ pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
     }
 }
 
-/// Whether something can be removed now from where a backup is, or that is lost.
+/// Returns whether a removal can run now: the point's repository is either reachable or lost.
 pub(super) fn is_in_reach(state: &State, point: &RecoveryPoint) -> bool {
     let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
     is_lost(state, point) || holder(state, point).is_ok_and(is_up)
@@ -62,17 +63,17 @@ fn node_of(state: &State, key: &WorkloadKey, name: &Name) -> (Option<NodeId>, Vo
     (state.volumes.get(&volume).map(|row| row.node), volume)
 }
 
-/// The node with the volumes of a workload.
+/// Returns the node that has the workload's volumes.
 pub(super) fn home(state: &State, key: &WorkloadKey) -> Option<NodeId> {
     volumes_of(state, key).iter().find_map(|name| node_of(state, key, name).0)
 }
 
-/// A node where a copy of the workload runs.
+/// Returns a node on which a replica of the workload is running.
 fn runs_at(state: &State, key: &WorkloadKey) -> Option<NodeId> {
     state.allocs_of(key).find(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node)
 }
 
-/// The node with the directories of a workload that has no volumes.
+/// Returns the node that has the host directories of a workload without volumes.
 fn lives_at(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
     let mut nodes = state.allocs_of(key).filter(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node);
     let first = nodes.next().ok_or_else(|| format!("the directories of {key} are where it runs, and no copy is running"))?;
@@ -84,7 +85,7 @@ fn lives_at(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
     Ok(first)
 }
 
-/// The node that can do a task.
+/// Selects the node that runs a task.
 pub(super) fn place(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask) -> Result<NodeId, String> {
     if let BackupTask::Save { node, .. } = task {
         return Ok(*node);
@@ -120,13 +121,13 @@ pub(super) fn place(state: &State, key: &WorkloadKey, row: &BackupRow, task: &Ba
             None => Err(format!("a command in a copy of {key} takes the backup, and none is running")),
         },
         BackupTask::Restore { in_place, .. } => restorer(state, key, point, *in_place),
-        // Its check runs as a copy does, where one is.
+        // A drill's check runs like a replica, so prefer a node that already has one.
         BackupTask::Drill { .. } if !is_local => runs_at(state, key).map_or_else(|| restorer(state, key, point, false), Ok),
         _ => holder(state, point),
     }
 }
 
-/// Where the repository is that a task is about.
+/// Returns the destination of the repository that a task uses.
 fn place_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &BackupTask) -> Option<&'a String> {
     match task {
         BackupTask::Backup | BackupTask::Save { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
@@ -134,7 +135,8 @@ fn place_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &
     }
 }
 
-/// What nobody else may use while a node does a task: the environment's repositories there, and those elsewhere.
+/// Returns the repositories that a task locks: the environment's repositories on `node`, and the remote ones that the
+/// task uses.
 pub(super) fn repositories(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask, node: NodeId) -> Vec<(String, VaultKey)> {
     let copied_to = if let BackupTask::Copy { to } = task { Some(to) } else { None };
     let places = [place_of(state, key, row, task), copied_to].into_iter().flatten();
@@ -142,7 +144,7 @@ pub(super) fn repositories(state: &State, key: &WorkloadKey, row: &BackupRow, ta
     std::iter::once(node.to_string()).chain(elsewhere).map(|place| (place, VaultKey::of(key))).collect()
 }
 
-/// The node that restores a backup: the one with the volumes, if it can get there.
+/// Selects the node for a restore: the node with the volumes, if it can reach the repository.
 fn restorer(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in_place: bool) -> Result<NodeId, String> {
     let first = point.volumes.iter().find_map(|name| node_of(state, key, name).0);
     let node = match first.or((in_place && !point.directories.is_empty()).then_some(point.node)) {
@@ -166,8 +168,8 @@ fn restorer(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in_pla
     Ok(node)
 }
 
-/// The node that keeps the repository at `to`, if `asker` has a run to do that needs it, or a log that goes there. Nobody else
-/// gets there.
+/// Authorizes `asker` to access the repository at `to`, and returns the node that hosts it. Access requires an active
+/// run that needs the repository, or a WAL that is archived there.
 pub fn reachable(state: &State, key: &WorkloadKey, run: RunId, asker: NodeId, to: &str) -> Result<NodeId, String> {
     let row = state.backups.get(key);
     let mut live = row.into_iter().flat_map(|row| row.live().map(move |run| (row, run)));

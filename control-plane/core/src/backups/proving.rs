@@ -1,4 +1,4 @@
-//! Whether backups are what they should be: restored on trial, read again part by part, and new enough.
+//! Backup verification: restore drills, incremental repository checks and recovery point objectives (RPO).
 
 use std::sync::Arc;
 
@@ -9,13 +9,14 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use super::{Decision, Times, known, policy};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, RecoveryPoint, Seen, State, Trigger};
 
-/// The data of a repository is read again in so many parts, one a day.
+/// A repository's data is checked in this many parts, one per day.
 pub const CHECK_PARTS: u32 = 28;
 const CHECK_EVERY: Span = Span::secs(24 * 3600);
-/// A trial that failed is repeated sooner than one that did not.
+/// A failed restore drill is repeated sooner than a successful one.
 const AGAIN_AFTER: Span = Span::secs(6 * 3600);
 
-/// What is due for a workload of which nothing else is under way. `is_first`: it sees to the repository of this backup.
+/// Updates the RPO status and, if the workload has no active run, schedules a due drill or check. `is_first` returns
+/// whether this workload is responsible for a point's repository.
 pub(super) fn look(
     state: &State,
     key: &WorkloadKey,
@@ -26,12 +27,12 @@ pub(super) fn look(
     decision: &mut Decision,
 ) {
     let policy = times.policy;
-    // Of a database with a log, that tells how much would be lost.
+    // With WAL archiving, the WAL determines how much data would be lost.
     let by_log = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
     let late = policy.rpo.filter(|_| !by_log).is_some_and(|most| {
-        // None is newer than when we heard of it, whatever its node's clock said.
+        // A backup cannot be newer than the time it was reported, regardless of its node's clock.
         let newest = row.points.iter().map(|point| point.at.min(known(point.known_at, now))).max();
-        // Before there was one, its age is that of the workload.
+        // Before the first backup, use the age of the workload.
         let since = newest.or_else(|| state.workload(key).map(|workload| workload.created_at)).unwrap_or(now);
         if now <= since + most {
             decision.wake(since + most + Span(1));
@@ -41,14 +42,14 @@ pub(super) fn look(
     if late != row.late {
         decision.steps.push((key.clone(), BackupStep::Late { late }));
     }
-    // Where there are backups, with the newest there. The originals first.
+    // Destinations that have backups, each with its newest one. The primary destination comes first.
     let places = std::iter::once(None).chain(policy.copies_to.iter().map(|to| Some(to.as_str())));
     let places: Vec<_> = places.filter_map(|place| Some((place, row.newest_in(place)?))).collect();
     let checked: Vec<_> = places.iter().filter(|(_, newest)| is_first(newest)).collect();
     if row.live().next().is_some() || places.is_empty() || times.shut_until.is_some() {
         return;
     }
-    // One id for one wish: a leader that was not told of it asks for the same.
+    // The ID is deterministic, so a leader that has not seen this request makes an identical one.
     let id = row.next_id(key);
     let ask = |task| (key.clone(), BackupStep::Ask { id, task, trigger: Trigger::Schedule });
     if let Some(drill) = &policy.drill {
@@ -57,7 +58,7 @@ pub(super) fn look(
         let every = if failed { drill.every.min(AGAIN_AFTER) } else { drill.every };
         let due = last.map_or(now, |last| known(last.at, now) + every);
         if now >= due {
-            // One place after the other; where it failed, once more.
+            // Rotate through the destinations, but repeat one whose drill failed.
             let turn = |place: Option<&str>| match last_look(&row.drilled, place) {
                 Some(seen) if failed && last == Some(seen) => Timestamp(0),
                 seen => seen.map_or(Timestamp(0), |seen| known(seen.at, now)),
@@ -70,7 +71,7 @@ pub(super) fn look(
         decision.wake(due);
     }
     for (place, _) in checked {
-        // The first look is a day after the first backup: until then all of it has just been written.
+        // The first check runs a day after the first backup, because until then all data is freshly written.
         let first = || row.points.iter().find(|point| point.copies_in() == *place).map_or(now, |point| known(point.known_at, now));
         let (last, part) =
             last_look(&row.checked, *place).map_or_else(|| (first(), 0), |seen| (known(seen.at, now), (seen.part + 1) % CHECK_PARTS));
@@ -81,8 +82,8 @@ pub(super) fn look(
     }
 }
 
-/// Now and then any one in that place is tried instead of the newest: somebody may need that one day. Not where a log goes on
-/// from them: from the newest on it is still the shortest way to the present.
+/// Occasionally picks a random backup in the destination to drill instead of the newest, because any of them may be
+/// needed one day. Base backups of a WAL are excluded, since the newest is always the shortest path to the present.
 fn older<'a>(row: &'a BackupRow, place: Option<&str>, luck: u128) -> Option<&'a Arc<RecoveryPoint>> {
     let there: Vec<_> = row.points.iter().filter(|point| point.copies_in() == place && !point.continuous).collect();
     let any = (luck / 4).checked_rem(there.len() as u128)?;
@@ -93,12 +94,12 @@ fn last_look<'a>(all: &'a [Seen], place: Option<&str>) -> Option<&'a Seen> {
     all.iter().find(|seen| seen.copies_in.as_deref() == place)
 }
 
-/// One that was called off tells nothing.
+/// Returns the last matching run that succeeded or failed. Cancelled runs prove nothing and are skipped.
 fn last_run(row: &BackupRow, of: impl Fn(&BackupTask) -> bool) -> Option<&Arc<BackupRun>> {
     row.runs.iter().rev().find(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && of(&run.task))
 }
 
-/// What is wrong with the backups of a workload, the worst first.
+/// Returns the most serious problem with a workload's backups, if any.
 pub fn concern(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let (row, (_, policy)) = (state.backups.get(key)?, policy(state, key)?);
     let failed = |what: &str, of: fn(&BackupTask) -> bool| {

@@ -1,7 +1,7 @@
-//! Which backups a policy no longer asks for.
+//! Retention policy: selects the backups that have expired.
 //!
-//! Counted by the time the control plane heard of each, never by a host's clock: one that jumps ahead must not make all
-//! others look old.
+//! Age is based on when the control plane learned of a backup, never on a node's clock. A clock that jumps ahead must
+//! not make all other backups look old.
 
 use std::sync::Arc;
 
@@ -13,14 +13,16 @@ use crate::state::RecoveryPoint;
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
-/// A backup from so far in the future was heard of by a leader whose clock was wrong: it counts for nothing, and stays.
+/// A backup this far in the future was recorded by a leader with a wrong clock. It is kept, but does not count toward
+/// the policy.
 const AHEAD_MAX: Span = Span::secs(300);
 
-/// Removed by one run: they are named in an order, whose length is bounded.
+/// Maximum number of snapshots removed by one run. The request lists them, and its size is limited.
 pub(super) const AT_ONCE: usize = 500;
 
-/// Snapshots that may go, oldest first: at most a third of all at once, so that a mistake in a policy can be noticed. The one that was
-/// `proved` last stays: of it alone it is known that it can be restored.
+/// Returns expired snapshots, oldest first. At most a third of all points expire at once, so that a mistake in the
+/// policy can be noticed. The last drilled snapshot (`proved`) is kept, because it is the only one known to be
+/// restorable.
 pub fn forgettable(points: &[Arc<RecoveryPoint>], keep: &KeepBackups, proved: Option<&str>, now: Timestamp) -> Vec<String> {
     let KeepBackups { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
     let month = |at: Timestamp| {
@@ -64,7 +66,7 @@ mod tests {
     fn points(at: impl Iterator<Item = u64>) -> Vec<Arc<RecoveryPoint>> {
         let point = |hour: u64| RecoveryPoint {
             snapshot: hour.to_string(),
-            at: Timestamp(0), // of no interest
+            at: Timestamp(0), // Not used by retention.
             known_at: Timestamp(hour * HOUR),
             node: NodeId(uuid::Uuid::nil()),
             to: None,
@@ -81,7 +83,7 @@ mod tests {
         at.map(|hour| Arc::new(point(hour))).collect()
     }
 
-    /// What is left once nothing more may go.
+    /// Applies retention until nothing more expires, and returns the hours of the remaining points.
     fn settled(mut points: Vec<Arc<RecoveryPoint>>, keep: KeepBackups, now: Timestamp) -> Vec<u64> {
         loop {
             let gone = forgettable(&points, &keep, None, now);

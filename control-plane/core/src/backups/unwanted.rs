@@ -1,7 +1,7 @@
-//! Backups that somebody lets go: what is lost with them, and when they go.
+//! Manual deletion of backups: what the user would lose, and when the removal runs.
 //!
-//! They are removed from each place as old ones are. Their data is held for a while, and only a removal frees it: as nobody may ever come by
-//! there again, they are removed a second time.
+//! Deleted backups are removed from each destination like expired ones. Their data is retained for a grace period and
+//! is only freed by a later removal. Since no other removal may ever run in that repository, a second one is scheduled.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,17 +13,18 @@ use super::retention::AT_ONCE;
 use super::{FORGET_EVERY, known};
 use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, LetGo, RecoveryPoint, State};
 
-/// Data that no backup needs any more stays for so long.
+/// Grace period for which unreferenced data stays in the repository.
 pub const HOLD: Span = Span::secs(7 * 24 * 3600);
-/// Clocks of hosts differ: what is held is asked for so much later.
+/// Extra delay before the second removal, to allow for clock skew between nodes.
 const LATER: Span = Span::secs(24 * 3600);
 
-/// The removal that is due of those in one repository, if it can be reached. `is_shut`: nothing begins by itself now, as the second does.
+/// Returns the removal that is due in one reachable repository. The second removal is an automatic task, so it waits
+/// while `outside_window` is set.
 pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, is_shut: bool) -> Option<BackupTask> {
     if row.let_go.is_empty() || row.live().next().is_some() {
         return None;
     }
-    // Where one has failed it is not tried again at once, and the other places are not held up.
+    // A failed removal is not retried immediately and does not block other destinations.
     let has_failed = |run: &&Arc<BackupRun>| run.phase != BackupPhase::Succeeded && now.since(known(run.created_at, now)) < FORGET_EVERY;
     let place_of = |run: &Arc<BackupRun>| match &run.task {
         BackupTask::Forget { snapshots, .. } => row.known_point(snapshots.first()?),
@@ -38,10 +39,11 @@ pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, is_shut: bool)
     Some(BackupTask::Forget { snapshots, copies_in: first.copies_in().map(str::to_owned) })
 }
 
-/// What a workload loses with some of its backups that their ids do not tell, for people. `named`: of copies, the original.
+/// Returns human-readable warnings about what deleting these backups would lose. `named` identifies copies by their
+/// original's ID.
 pub fn lost_with(state: &State, key: &WorkloadKey, row: &BackupRow, named: &BTreeSet<String>) -> Vec<String> {
     if state.workload(key).is_none_or(|workload| workload.removing) {
-        return vec![]; // they are all there is, which is why somebody names them
+        return vec![]; // Only the backups are left, and the user means to delete them.
     }
     let (gone, stay): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
     if stay.is_empty() && !gone.is_empty() {

@@ -1,35 +1,39 @@
-//! Whether new copies do worse under traffic than those of the release before, told from chance by two tests.
+//! Canary analysis: two statistical tests compare the errors and latency of new replicas with those of the previous
+//! release.
 //!
-//! What routers count while a step bakes is in the deployment's row. Where no router counts, health and restarts decide alone.
+//! The counts that routers report during bake time are stored in the deployment's row. Without router counts, only
+//! health checks and restarts decide.
 
 use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-/// Fewer requests than this on either side say nothing.
+/// Minimum number of requests on each side for a result.
 pub const REQUESTS_MIN: u64 = 100;
-/// How many standard deviations apart the sides must be: one chance in a thousand, one-sided, as it is asked often.
+/// Required distance between the sides in standard deviations: p = 0.001, one-sided, because the test is repeated
+/// often.
 pub const DEVIATIONS: f64 = 3.09;
-/// A difference smaller than this matters to nobody, however certain: in shares of all requests.
+/// Minimum difference in error rate, as a fraction of all requests. A smaller one is ignored even if it is significant.
 pub const ERRORS_MATTER: f64 = 0.005;
-/// As [`ERRORS_MATTER`]: by how much the chance that a request to a new copy is the slower of two exceeds a half.
+/// Like [`MIN_ERROR_RATE_EFFECT`] for latency: the margin above 0.5 for the probability that a request to a new replica
+/// is the slower of a pair.
 pub const LATENCY_MATTERS: f64 = 0.1;
 
-/// Most buckets of latencies that are kept.
+/// Maximum number of latency buckets stored.
 pub const LATENCY_BUCKETS: usize = 32;
 
-/// What was counted on one side since the step began.
+/// Request counts for one side since the step began.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub requests: u64,
-    /// Of them, answered by a fault of the server or not at all.
+    /// Requests that ended in a server error or got no response.
     pub errors: u64,
-    /// Requests by latency: the same buckets on both sides, from quick to slow.
+    /// Latency histogram, from fast to slow. Both sides use the same buckets.
     pub latency: Vec<u64>,
 }
 
 impl Sample {
-    /// Counts on; what would overflow stays at the top.
+    /// Adds the counts of `more`, saturating on overflow.
     pub fn add(&mut self, more: &Sample) {
         self.requests = self.requests.saturating_add(more.requests);
         self.errors = self.errors.saturating_add(more.errors);
@@ -41,14 +45,14 @@ impl Sample {
     }
 }
 
-/// Both sides at the same time.
+/// Samples of the new and old replicas over the same period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub new: Sample,
     pub old: Sample,
 }
 
-/// Unset: nothing speaks against the new copies. Otherwise what does, in a sentence.
+/// Returns a description of the regression if the new replicas perform worse.
 pub fn worse(traffic: &Traffic) -> Option<String> {
     let Traffic { new, old } = traffic;
     if new.requests.min(old.requests) < REQUESTS_MIN {
@@ -75,7 +79,7 @@ pub fn worse(traffic: &Traffic) -> Option<String> {
     None
 }
 
-/// What is to be said of it so far, in a sentence.
+/// Summarizes the analysis so far in one sentence.
 pub fn verdict(traffic: &Traffic) -> String {
     let Traffic { new, old } = traffic;
     let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
@@ -86,7 +90,8 @@ pub fn verdict(traffic: &Traffic) -> String {
     }
 }
 
-/// Below how many milliseconds `percent` of the answered requests stayed. Unset without any.
+/// Returns the upper bound, in milliseconds, of the given latency percentile. Returns `None` if no request was
+/// answered.
 pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
     let total: u64 = sample.latency.iter().fold(0, |sum, count| sum.saturating_add(*count));
     let mut seen = 0_u64;
@@ -97,7 +102,8 @@ pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
     Some(1_u32.checked_shl(bucket as u32).unwrap_or(u32::MAX))
 }
 
-/// The two-proportion z-test with pooled variance: how many standard deviations the new error share lies above the old.
+/// Two-proportion z-test with pooled variance. Returns how many standard deviations the new error rate is above the old
+/// one.
 pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
     let (n, m) = (new.requests as f64, old.requests as f64);
     if n == 0.0 || m == 0.0 {
@@ -109,8 +115,8 @@ pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
     if deviation == 0.0 { 0.0 } else { (a / n - b / m) / deviation }
 }
 
-/// The Mann-Whitney test on bucketed values, with the correction for ties: the chance that a value of `new` exceeds one
-/// of `old` (ties count half), and how many standard deviations that lies above a half. Unset without values.
+/// Mann-Whitney U test on bucketed values, with tie correction. Returns the probability that a `new` value exceeds an
+/// `old` one (ties count half), and how many standard deviations that is above 0.5. Returns `None` if a side is empty.
 pub fn latency_apart(new: &[u64], old: &[u64]) -> Option<(f64, f64)> {
     let total = |counts: &[u64]| counts.iter().map(|c| *c as f64).sum::<f64>();
     let (n, m) = (total(new), total(old));
@@ -167,10 +173,10 @@ mod tests {
     fn errors_that_chance_does_not_explain_are_told() {
         let traffic = Traffic { new: sample(1000, 50), old: sample(9000, 45) };
         assert_eq!(worse(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
-        // Twice the share, of so few, may be chance; and what is certain but tiny matters to nobody.
+        // A doubled rate in a small sample may be chance, and a significant but tiny difference is ignored.
         assert_eq!(worse(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
         assert_eq!(worse(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
-        // The other way round it is an improvement.
+        // A lower error rate is an improvement.
         assert_eq!(worse(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
     }
 

@@ -1,11 +1,11 @@
-//! What keeps a deployment from beginning: a freeze of its environment, an approval that is missing, or its build.
+//! Gates that hold a deployment before it starts: an environment freeze, a missing approval or a pending build.
 
 use optimus_common::api::v1::{BuildPhase, DeploymentPhase};
 use optimus_common::{Reason, Timestamp};
 
 use crate::state::{Deployment, DeploymentStep, State};
 
-/// The next step of a deployment that is held, and when to look again.
+/// Returns the next step of a held deployment, and when to check again.
 pub(crate) fn look(state: &State, held: &Deployment, now: Timestamp) -> (Option<DeploymentStep>, Option<Timestamp>) {
     let id = held.id;
     let wait = |reason: Reason, until| {
@@ -13,7 +13,7 @@ pub(crate) fn look(state: &State, held: &Deployment, now: Timestamp) -> (Option<
         ((!told).then_some(DeploymentStep::Hold { id, reason }), Some(until))
     };
     let build = match state.awaited_build(held) {
-        // Nobody need approve what cannot run.
+        // A deployment whose build failed cannot run, so it needs no approval.
         Some(build) if matches!(build.phase, BuildPhase::Failed | BuildPhase::Cancelled) => {
             let reason = build.reason.clone().unwrap_or(Reason::Cancelled);
             return (Some(DeploymentStep::Lapse { id, reason }), None);
@@ -22,7 +22,7 @@ pub(crate) fn look(state: &State, held: &Deployment, now: Timestamp) -> (Option<
     };
     let begin = || match build {
         None => (Some(DeploymentStep::Admit { id }), None),
-        // Its end brings the next look.
+        // The end of the build triggers the next pass.
         Some(_) => ((held.phase != DeploymentPhase::Building).then_some(DeploymentStep::Build { id }), None),
     };
     let Some(rules) = state.rules_of(&held.key).filter(|_| held.approval.is_none()) else { return begin() };
@@ -32,7 +32,7 @@ pub(crate) fn look(state: &State, held: &Deployment, now: Timestamp) -> (Option<
     if !rules.protected {
         return begin();
     }
-    // Nobody can be blamed for not approving what could not begin.
+    // The approval timeout does not run while the environment is frozen.
     let until = rules.thawed_at(held.created_at, now) + rules.approve_within;
     match now < until {
         true => wait(Reason::AwaitingApproval { until }, until),

@@ -1,4 +1,4 @@
-//! The next step of a deployment.
+//! The deployment state machine: decides the next step of a deployment.
 
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::spec::{Strategy, Update};
@@ -9,50 +9,51 @@ use super::{Gate, RELAPSES_MAX, ROUTERS_MAX_WAIT};
 use crate::reconciler::over_at;
 use crate::state::{Deployment, DeploymentStep};
 
-/// What the reconciler counted, with what it decided in the same look.
+/// The reconciler's counts for a deployment, including the decisions of the current pass.
 pub(crate) struct Survey<'a> {
-    /// Copies of the release that are wanted at this step.
+    /// Number of replicas of the release that this step requires.
     pub wanted: u32,
-    /// Of them: have a place, have a process, have been ready for long enough.
+    /// Of the required replicas, how many are placed, running, and ready for long enough.
     pub placed: u32,
     pub running: u32,
     pub settled: u32,
-    /// A copy that should not be there is not even told to stop.
+    /// A replica that should be gone has not been asked to stop yet.
     pub others_run: bool,
-    /// One that was told to has not stopped.
+    /// A replica that was asked to stop has not stopped yet.
     pub others_stop: bool,
-    /// What it waits for before it begins.
+    /// The unmet precondition that keeps the deployment from starting.
     pub lacks: Option<Reason>,
     /// See [`super::deadline_at`].
     pub deadline_at: Timestamp,
-    /// Whether its release command lets it go on.
+    /// Status of the release command.
     pub gate: &'a Gate,
-    /// Its copies, or the nodes they are tried on, fail again and again.
+    /// The replicas fail repeatedly, in place or on one node after another.
     pub hopeless: bool,
-    /// A copy that is wanted is there, and has not proved itself: it is not its node that is gone, nor does it only move.
+    /// A required replica exists but is not yet healthy, for a reason other than a lost node or a migration.
     pub unwell: bool,
     pub traffic: Option<&'a Traffic>,
-    /// Every router has taken on the present weights.
+    /// Every router has acknowledged the current weights.
     pub routed: bool,
-    /// What says most about why it does not get on.
+    /// Computes the best explanation for a lack of progress.
     pub trouble: &'a dyn Fn() -> Trouble,
 }
 
-/// The copy in trouble, and its reason.
+/// The replica that blocks a deployment, and the reason.
 #[derive(Debug, Default)]
 pub(crate) struct Trouble {
     pub copy: Option<String>,
     pub last: Option<Reason>,
 }
 
-/// What to make of a deployment now.
+/// The decision for a deployment in the current pass.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Verdict {
     Steps(Vec<DeploymentStep>),
-    /// Nothing, unless nothing changes until then.
+    /// Nothing to do until the state changes or the given time is reached.
     Wait(Option<Timestamp>),
 }
 
+/// Decides the next step of a deployment.
 pub(crate) fn judge(deployment: &Deployment, update: &Update, survey: &Survey<'_>, now: Timestamp) -> Verdict {
     Judge { deployment, update, survey, now }.verdict()
 }
@@ -79,13 +80,13 @@ impl Judge<'_> {
             match s.gate {
                 Gate::Open => {}
                 Gate::Place => return self.unless_over(vec![]),
-                // It has a deadline of its own.
+                // The release command has its own deadline.
                 Gate::Wait { until, .. } => return Verdict::Wait(Some(*until)),
                 Gate::Failed(reason) => return self.fail(Some(reason.clone())),
             }
         }
         let complete = s.settled >= s.wanted && !s.others_run && (going_back || !d.keeps_old());
-        // What is told to stop should have, but an old copy slow to die does not undo a good deployment.
+        // Wait for old replicas to stop, but do not fail a good deployment because one is slow to exit.
         if complete && (!s.others_stop || self.now >= s.deadline_at) {
             return Verdict::Steps(vec![if going_back { DeploymentStep::RolledBack { id } } else { DeploymentStep::Succeed { id } }]);
         }
@@ -97,7 +98,7 @@ impl Judge<'_> {
         }
         let mut steps = Vec::new();
         if s.settled > d.progress {
-            steps.push(DeploymentStep::Progress { id, ready: s.settled }); // moves the deadline
+            steps.push(DeploymentStep::Progress { id, ready: s.settled }); // Extends the deadline.
         }
         if going_back {
             return self.unless_over(steps);
@@ -108,12 +109,12 @@ impl Judge<'_> {
         self.proven(steps)
     }
 
-    /// Copies are on their way to be what the step wants.
+    /// Decides the step while the replicas are still converging on the step's target.
     fn forming(&self, mut steps: Vec<DeploymentStep>) -> Verdict {
         use DeploymentPhase::*;
         let (d, s) = (self.deployment, self.survey);
         let phase = match d.phase {
-            // What was promoted is not called anything else again.
+            // A promoted deployment stays in `Promoting`.
             Promoting if d.promoted || !d.keeps_old() => Promoting,
             _ if s.placed < s.wanted => Placing,
             _ if s.running < s.wanted => Starting,
@@ -131,7 +132,7 @@ impl Judge<'_> {
         self.unless_over(steps)
     }
 
-    /// All copies the step wants have proved themselves, and the old set is there.
+    /// Decides the step once all required replicas are healthy and the old ones still exist.
     fn proven(&self, mut steps: Vec<DeploymentStep>) -> Verdict {
         use DeploymentPhase::*;
         let (d, now) = (self.deployment, self.now);
@@ -141,7 +142,7 @@ impl Judge<'_> {
         let go = if canary { self.canary_step(d.step).weight } else { 100 };
         let held_back = !canary && !self.update.auto_promote && !d.promoted;
         let step = match d.phase {
-            // A person decides on a switch before, on a canary after.
+            // Manual promotion comes before the traffic switch for blue-green, and after it for a canary.
             Preparing | Placing | Starting | Health if held_back => self.enter(Promoting, d.step, d.weight),
             Promoting if held_back => return wait(steps, None),
             Preparing | Placing | Starting | Health => self.enter(Shifting, d.step, Some(go)),
@@ -167,7 +168,7 @@ impl Judge<'_> {
         steps.get(step as usize).or(steps.last()).copied().unwrap_or(Update::STEP)
     }
 
-    /// Only while they get traffic can copies be compared.
+    /// Runs the canary analysis. Replicas can only be compared while both sides receive traffic.
     fn worse(&self) -> Option<String> {
         let d = self.deployment;
         if !matches!(d.phase, DeploymentPhase::Baking | DeploymentPhase::Promoting) || !d.keeps_old() {
@@ -180,7 +181,7 @@ impl Judge<'_> {
         DeploymentStep::Enter { id: self.deployment.id, from: self.deployment.phase, to, step, weight, excused: false }
     }
 
-    /// The steps; without any, a wait for the deadline, or the end when it has passed.
+    /// Returns `steps` if there are any. Otherwise waits for the deadline, or fails if it has passed.
     fn unless_over(&self, steps: Vec<DeploymentStep>) -> Verdict {
         if !steps.is_empty() {
             return Verdict::Steps(steps);

@@ -1,19 +1,20 @@
-//! How a new release takes over, and when it must not.
+//! Rollout and rollback of releases.
 //!
-//! A deployment is a row of the state with a phase; [`judge`] looks at it and at what the reconciler counted, and says
-//! the next step. Pure; what it says is committed with the reconciler's batch.
+//! A deployment is a state row with a phase. [`next_step`] decides its next step from the row and the reconciler's
+//! counts. The function is pure, and its result is committed with the reconciler's batch.
 //!
 //! ```text
 //!             ┌───────────── next step of a canary ◄──────────────┐
 //! preparing ─► placing ─► starting ─► health ─► shifting ─► baking ┴─► promoting ─► done
-//!                 └─ rolling: as far as copies move ─► done      ▲────────┘ a copy is no longer ready: back to health
-//! before it: held, by its environment ([`held`]); once let in it begins as if it had been asked for then
-//! any of them ─ failed, aborted ─► rolling_back ─► rolled_back, cancelled; or failed with nothing to go back to
+//!                 └─ rolling: all replicas moved ─► done         ▲────────┘ a replica became unready: back to health
+//! any phase ─ failed, aborted ─► rolling_back ─► rolled_back, cancelled; or failed if there is no previous release
 //! ```
 //!
-//! What holds, whatever the strategy: the release before stays whole until the new one proved itself (canary,
-//! blue-green), or as whole as `max_unavailable` asks for (rolling). Going back is a phase of the same deployment and
-//! never a release of its own.
+//! An environment may first hold a deployment (see [`gates`]). Once admitted, the deployment starts as if it had just
+//! been requested.
+//!
+//! The previous release keeps all its replicas until the new one is healthy (canary, blue-green), or as many as
+//! `max_unavailable` requires (rolling). A rollback is a phase of the same deployment and never a new release.
 
 pub mod analysis;
 pub(crate) mod held;
@@ -39,33 +40,32 @@ use optimus_common::{Span, Timestamp};
 use crate::reconciler::keeps_before;
 use crate::state::{Alloc, Deployment, Release, State, Workload};
 
-/// A new copy that restarted so often without becoming ready, or a slot that gave up on so many nodes, fails its
-/// deployment before the deadline: waiting on would show nothing new.
+/// A deployment fails before its deadline if a new replica restarts this often without becoming ready, or if a slot
+/// fails on this many nodes. Waiting longer would show nothing new.
 pub const RESTARTS_MAX: u32 = 5;
-/// How often copies may prove themselves and then be no longer ready.
+/// Maximum number of times that replicas may pass the health phase and then become unready again.
 pub const RELAPSES_MAX: u32 = 3;
-/// Longest wait for routers to take on a set of endpoints. A router that takes longer counts as gone.
+/// Maximum wait for routers to acknowledge a set of endpoints. A slower router is treated as gone.
 pub const ROUTERS_MAX_WAIT: Span = Span::secs(2);
 
-/// Time that nodes have to get an artifact; an image has its `pull_timeout`.
+/// Time allowed for nodes to fetch an artifact. Images use their `pull_timeout`.
 const ARTIFACT_TIME: Span = Span::secs(300);
 
-/// Whether the copies of a slot have given up on [`RESTARTS_MAX`] nodes, the last of them in this deployment.
+/// Returns whether a slot's allocations have failed on [`RESTARTS_MAX`] nodes, most recently during this deployment.
 pub(crate) fn failed_too_often(state: &State, deployment: &Deployment, slot: u32) -> bool {
     let failures = state.failures.get(&(deployment.key.clone(), slot)).and_then(|f| f.of(deployment.release));
     failures.is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= deployment.created_at)
 }
 
-/// When a deployment has been without progress for too long. What its nodes take to get what it runs from is not held
-/// against it.
+/// Returns the progress deadline of a deployment. Time spent fetching the image or artifact does not count against it.
 pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
     deployment.progress_at + deployment.deadline + fetch_time(state, deployment)
 }
 
-/// How much of the time since the last progress went, or still may go, into getting what copies run from. Never more than one
-/// node may take, however often they start.
+/// Returns the time since the last progress that was, or may still be, spent fetching the image or artifact. It is
+/// capped at one node's fetch timeout, however often replicas start.
 fn fetch_time(state: &State, deployment: &Deployment) -> Span {
-    // Going back, it is the release before that copies are of.
+    // During a rollback, the replicas belong to the previous release.
     let release = state.workload(&deployment.key).and_then(|w| state.release(&w.key, w.release));
     let Some((release, most)) = release.and_then(|release| Some((release, fetched_within(&release.spec)?))) else { return Span(0) };
     if deployment.phase == DeploymentPhase::Preparing {
@@ -76,12 +76,12 @@ fn fetch_time(state: &State, deployment: &Deployment) -> Span {
     let took = |status: &AllocStatus| match began(status) {
         Some(at) => at.since(deployment.progress_at).min(most),
         None if status.phase == Phase::Starting => most,
-        None => Span(0), // it could not be started, and says why
+        None => Span(0), // The replica could not start, and its status has the reason.
     };
     state.allocs_of(&deployment.key).filter(on_its_way).filter_map(|a| a.status.as_deref()).map(took).max().unwrap_or_default()
 }
 
-/// The longest a node may take to get what a release runs from. Unset: it is there.
+/// Returns the time a node may take to fetch the image or artifact, or `None` if there is nothing to fetch.
 fn fetched_within(spec: &WorkloadSpec) -> Option<Span> {
     match &spec.driver {
         Driver::Container(container) => Some(container.pull_timeout),
@@ -89,19 +89,20 @@ fn fetched_within(spec: &WorkloadSpec) -> Option<Span> {
     }
 }
 
-/// The earliest known begin of a run of a copy, by its node's clock. Unset: nothing of it has run yet.
+/// Returns the earliest known start of an allocation's runs, by its node's clock, or `None` if it has not run yet.
 fn began(status: &AllocStatus) -> Option<Timestamp> {
     status.last_exit.as_ref().map(|exit| exit.at - exit.ran_for).or(status.started_at)
 }
 
-/// How many copies of a service are there to serve: none is missing that waits for a promotion.
+/// Returns how many replicas of a service should be serving. Replicas that wait for a promotion do not count as
+/// missing.
 pub(crate) fn serving_copies(state: &State, workload: &Workload) -> u32 {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let kept = newest.filter(|d| d.keeps_old() && keeps_before(workload, d)).and_then(|d| d.from_copies);
     kept.map_or(workload.copies, |before| before.min(workload.copies))
 }
 
-/// Whether a copy of release `from` may become one of `to` as it runs.
+/// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
 pub fn may_adopt(state: &State, from: &Release, to: &Release) -> bool {
     let fresh = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
     from.number != to.number
@@ -110,7 +111,7 @@ pub fn may_adopt(state: &State, from: &Release, to: &Release) -> bool {
         && !from.spec.must_restart_for(&to.spec)
 }
 
-/// The strategy a deployment goes by: one with nothing to compare with, or nothing to start, is as good as rolling.
+/// Returns the effective strategy. A deployment with no previous release, or with no replicas to restart, is rolling.
 pub fn strategy_of(old: Option<&WorkloadSpec>, new: &WorkloadSpec, fresh: bool) -> Strategy {
     match old {
         Some(old) if fresh || old.must_restart_for(new) => new.update.strategy,
@@ -119,7 +120,7 @@ pub fn strategy_of(old: Option<&WorkloadSpec>, new: &WorkloadSpec, fresh: bool) 
 }
 
 impl Deployment {
-    /// The old set stays whole beside the new copies for now.
+    /// Returns whether the old replicas currently all stay alongside the new ones.
     pub fn keeps_old(&self) -> bool {
         match self.strategy {
             Strategy::Rolling => false,

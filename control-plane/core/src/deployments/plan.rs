@@ -1,5 +1,5 @@
-//! What a deploy would do: the very decisions of the reconciler, played through on a copy of the state with agents that
-//! do as they are told at once. Nothing of it is kept.
+//! Dry run of a deploy. Runs the real reconciler on a copy of the state, with simulated agents that comply immediately.
+//! Nothing is persisted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::{held, preflight};
 use crate::reconciler::reconcile_some;
 use crate::state::{Applied, Command, DeployItem, DeploymentStep, Proposal, Refusal, State};
 
-/// Most looks that are played through; a plan that needs more says that it is cut short.
+/// Maximum number of simulated reconcile passes. A plan that needs more is marked as truncated.
 pub const LOOKS_MAX: usize = 400;
 
-/// What would become of one workload.
+/// The planned changes to one workload.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Planned {
     pub key: WorkloadKey,
     pub action: Action,
     /// The release that would run.
     pub release: u64,
-    /// In the order in which it would happen.
+    /// Replica changes, in the order in which they would happen.
     pub moves: Vec<Planning>,
-    /// What it would wait for before anything is touched.
+    /// The precondition that the deployment would wait for before changing anything.
     pub waits: Option<Reason>,
-    /// Slots that would find no room, and why.
+    /// Slots that could not be placed, with the reasons.
     pub unplaced: Vec<(u32, Reason)>,
 }
 
@@ -36,12 +36,12 @@ pub struct Planned {
 pub enum Action {
     Create,
     Update,
-    /// Copies are changed as they run.
+    /// Replicas are updated without a restart.
     InPlace,
     Unchanged,
 }
 
-/// One copy that would come, go or change.
+/// A replica that would be added, stopped or updated.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Planning {
     pub slot: u32,
@@ -55,24 +55,24 @@ pub enum What {
     Place,
     Stop(Reason),
     Adopt,
-    /// Runs the release command, before all else.
+    /// The release command runs before all other changes.
     ReleaseCommand,
 }
 
-/// A plan of a deploy.
+/// The result of a dry run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeployPlan {
-    /// The state it was made from.
+    /// Index of the state that the plan was computed from.
     pub index: u64,
     pub workloads: Vec<Planned>,
-    /// There would be more to say; it was not played through to the end.
+    /// The simulation stopped before the end, so the plan is incomplete.
     pub cut_short: bool,
 }
 
-/// Plays a deploy through.
+/// Simulates a deploy and returns its plan.
 ///
 /// # Errors
-/// What the deploy itself would be refused for.
+/// Returns the error that the real deploy would be rejected with.
 pub fn plan_deploy(state: &State, items: Vec<DeployItem>, now: Timestamp) -> Result<DeployPlan, Refusal> {
     let keys: Vec<WorkloadKey> = items.iter().map(|i| i.key.clone()).collect();
     let index = state.index;
@@ -103,7 +103,7 @@ impl Play {
         self.state.apply(index, Proposal { at: self.now, request: None, command })
     }
 
-    /// Approves what is held, so that what follows is played as well. Gives what each would have waited for.
+    /// Admits held deployments so that the simulation can continue. Returns what each would have waited for.
     fn let_in(&mut self, keys: &[WorkloadKey]) -> Vec<(WorkloadKey, Reason)> {
         let mut waits = Vec::new();
         for key in keys {
@@ -123,7 +123,7 @@ impl Play {
         waits
     }
 
-    /// What a workload waits for that is not itself being deployed.
+    /// Returns the workload's unmet precondition, ignoring dependencies that are part of this deploy.
     fn waits(&self, key: &WorkloadKey, deployed: &[WorkloadKey]) -> Option<Reason> {
         let workload = self.state.workload(key)?;
         let release = self.state.release(key, workload.release)?;
@@ -133,13 +133,13 @@ impl Play {
         })
     }
 
-    /// False: it was not over after [`LOOKS_MAX`].
+    /// Runs the simulation. Returns `false` if it has not finished after [`MAX_SIMULATED_PASSES`].
     fn through(&mut self, keys: &[WorkloadKey]) -> bool {
         for _ in 0..LOOKS_MAX {
             let mut ids = self.ids;
             let outcome = reconcile_some(&self.state, keys, self.now, &mut || {
                 ids += 1;
-                // The tail is what ports are chosen by; it is not shown.
+                // Ports are chosen from the low bits of the ID. The plan does not show them.
                 AllocId(Uuid::from_u128(u128::MAX - (1 << 64) + ids))
             });
             self.ids = ids;
@@ -151,7 +151,7 @@ impl Play {
             if self.agents(keys) || decided {
                 continue;
             }
-            // Bakes and holds pass in an instant; a deadline is where the play ends, and nobody promotes.
+            // Skip over bake and hold times. The simulation ends at a deadline and never promotes manually.
             let open = |key: &WorkloadKey| {
                 let id = self.state.workload(key)?.deployment?;
                 self.state.deployments.get(&id).filter(|d| !d.phase.is_final()).cloned()
@@ -168,7 +168,7 @@ impl Play {
         false
     }
 
-    /// A copy is ready and has only to stay so.
+    /// Returns whether a replica is ready and only waits for `min_ready` to pass.
     fn ripens(&self, keys: &[WorkloadKey]) -> bool {
         keys.iter().any(|key| {
             let Some(workload) = self.state.workload(key) else { return false };
@@ -200,13 +200,13 @@ impl Play {
         }
     }
 
-    /// Every copy does at once what it should: what runs to an end is through with it.
+    /// Simulates agent reports: replicas start or stop immediately, and jobs and release commands succeed.
     fn agents(&mut self, keys: &[WorkloadKey]) -> bool {
         let mut reports: BTreeMap<NodeId, Vec<AllocStatus>> = BTreeMap::new();
         for alloc in keys.iter().flat_map(|key| self.state.allocs_of(key)).filter(|a| !a.has_ended()) {
             let new = alloc.status.is_none();
             if !self.state.nodes.get(&alloc.node).is_some_and(|n| n.up) || (alloc.run && !new) {
-                continue; // what runs already stays as it is
+                continue; // Running replicas keep their status.
             }
             let old = alloc.status.as_ref().map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
             let phase = if alloc.run { Phase::Running } else { Phase::Stopped };

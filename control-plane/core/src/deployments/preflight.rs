@@ -1,4 +1,4 @@
-//! Looks before anything is touched: whether a release could run at all.
+//! Preflight checks: determine whether a release can run before any replica is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,45 +11,46 @@ use crate::reconciler::nodes_wanted;
 use crate::scheduler::{self, Taken};
 use crate::state::{Deployment, JobRun, Release, RunPhase, State, VolumeKey, Workload};
 
-/// What the leader knows that is not in the state.
+/// Facts that the leader holds in memory, outside the replicated state.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
-    /// What became of each [`Fetch`] so far; unset: nobody can be asked, and copies find out when they start.
+    /// Status of each [`PrefetchTask`]. `None` if agents cannot be queried; replicas then fetch when they start.
     pub fetched: Option<BTreeMap<(DeploymentId, NodeId), Fetched>>,
-    /// Nodes that have been down for [`FENCED_AFTER`](optimus_common::lease::FENCED_AFTER): nothing exclusive runs there.
+    /// Nodes that have been down for [`FENCED_AFTER`](optimus_common::lease::FENCED_AFTER), so no exclusive replica
+    /// still runs there.
     pub fenced: BTreeSet<NodeId>,
 }
 
-/// A node that should get what a release runs from, before its deployment begins.
+/// A request for a node to fetch a release's image or artifact before the deployment starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fetch {
     pub deployment: DeploymentId,
     pub node: NodeId,
 }
 
-/// What became of it.
+/// The result of a prefetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fetched {
     Done,
-    /// It is tried again.
+    /// The fetch failed and will be retried.
     Not(String),
-    /// It was tried often enough.
+    /// The fetch failed and has no retries left.
     Never(String),
 }
 
-/// What a deployment waits for on nodes.
+/// Prefetch status of a deployment across its nodes.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Fetching {
     pub lacks: Option<Reason>,
     pub hopeless: bool,
-    /// To be asked for.
+    /// Prefetch requests to send.
     pub ask: Vec<Fetch>,
 }
 
-/// Whether the nodes that run the release before have what the new one runs from.
+/// Checks whether the nodes that run the previous release have the new release's image or artifact.
 ///
-/// Its copies most likely follow there, and where an old one has to stop first, nothing would run while an image is
-/// fetched, or is found not to exist.
+/// The new replicas will most likely be placed on those nodes. Where an old replica must stop first, nothing would run
+/// while an image is being pulled or turns out not to exist.
 pub(crate) fn fetching(state: &State, deployment: &Deployment, release: &Release, findings: &Findings) -> Fetching {
     let Some(fetched) = findings.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetched_within(&release.spec).is_some())
     else {
@@ -73,14 +74,14 @@ pub(crate) fn fetching(state: &State, deployment: &Deployment, release: &Release
             }
         }
     }
-    // A node that cannot get it is in the way only where no other can: copies are placed elsewhere.
+    // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere.
     match ask.is_empty() {
         true if some => Fetching::default(),
         hopeless => Fetching { hopeless: hopeless && lacks.is_some(), lacks, ask },
     }
 }
 
-/// The first secret of a release that is not there.
+/// Reports the release's first missing secret.
 fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
     let name = release.spec.all_secrets().into_iter().find(|name| state.secret_of(release, name).is_none())?;
     let WorkloadKey { project, environment, .. } = &release.key;
@@ -88,7 +89,7 @@ fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
     Some(Reason::Missing { what: format!("there is no secret {name} in {project}/{environment}: {command}") })
 }
 
-/// The first volume of a release that nobody has made: it is on no node until somebody says on which.
+/// Reports the release's first missing volume. A volume has no node until a user creates it on one.
 fn volume_missing(state: &State, release: &Release) -> Option<Reason> {
     let WorkloadKey { project, environment, .. } = &release.key;
     let volumes = release.spec.placement.volumes.iter();
@@ -97,7 +98,7 @@ fn volume_missing(state: &State, release: &Release) -> Option<Reason> {
     Some(Reason::Missing { what: format!("there is no volume {volume}: optimus volume create {volume} --node HOST") })
 }
 
-/// What a release still waits for, before its deployment begins; unset: nothing.
+/// Returns the unmet precondition that keeps a release's deployment from starting, if any.
 pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
     let key = &release.key;
     if let Some(missing) = secret_missing(state, release).or_else(|| volume_missing(state, release)) {
@@ -111,9 +112,9 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
     }
     match release.spec.kind {
         Kind::Service => {}
-        Kind::Job => return None, // a run says so itself when there is no node for it
+        Kind::Job => return None, // Placement failures are reported per job run.
         Kind::Daemon => {
-            // Nodes that it suits may come any time, but what runs is not given up for none.
+            // Eligible nodes may join at any time, but do not replace a running daemon with one that fits nowhere.
             let runs = state.allocs_of(key).any(|a| a.run && a.release != release.number);
             let is_nowhere = runs && !state.nodes.values().any(|node| scheduler::suits(node, &release.spec).is_ok());
             return is_nowhere.then(|| scheduler::why_nowhere(state, key, &release.spec, now)).flatten();
@@ -126,7 +127,8 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
     None
 }
 
-/// All its copies are there and well; of a job whose releases run once each, this one has.
+/// Returns whether all replicas of a dependency are ready. A job that runs once per release must have succeeded for
+/// this release.
 fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
     let Some(workload) = state.workload(key).filter(|w| !w.stopped) else { return false };
     let Some(release) = state.release(key, workload.release) else { return false };
@@ -134,10 +136,10 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
         Kind::Service => {
             let up = |node| state.nodes.get(node).is_some_and(|n| n.up);
             let mut ready: Vec<u32> = state.allocs_of(key).filter(|a| a.run && a.is_ready() && up(&a.node)).map(|a| a.index).collect();
-            ready.dedup(); // by slot, in order
+            ready.dedup(); // Allocations are ordered by slot.
             ready.len() >= serving_copies(state, workload) as usize
         }
-        // A node without room for it holds up nobody.
+        // A node without capacity for the daemon does not block dependents.
         Kind::Daemon => nodes_wanted(state, workload, release).all(|node| {
             let mut here = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
             match here.peek().is_some() {

@@ -1,8 +1,9 @@
-//! The release command: what runs once in a deployment, before the first copy of its release starts.
+//! The release command, which runs once per deployment before the first replica of the release starts.
 //!
-//! It is a copy in a slot of its own ([`RELEASE_SLOT`]), which the agent runs as it runs a job: once, with a timeout. The
-//! deployment's row names it from the moment it is placed, in the same command, and never names another: whatever
-//! becomes of nodes and leaders, it does not run a second time. The deployment waits in `preparing` until it ended well.
+//! The command is an allocation in a dedicated slot ([`RELEASE_SLOT`]). The agent runs it like a job: once, with a
+//! timeout. The state command that places the allocation also records it in the deployment's row, and that reference
+//! never changes. The release command therefore never runs twice, even if nodes or leaders fail. The deployment stays
+//! in `preparing` until it succeeds.
 
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::protocol::RELEASE_SLOT;
@@ -11,17 +12,17 @@ use optimus_common::{Reason, Span, Timestamp};
 use crate::reconciler::over_at;
 use crate::state::{Alloc, Deployment, Release, State, Workload};
 
-/// Time a node has to start the command and tell how it ended, beside the command's own timeout.
+/// Time allowed, in addition to the command's timeout, for a node to start the command and report its result.
 pub const RELEASE_STEP_MARGIN: Span = Span::secs(60);
 
-/// Whether a deployment may go on.
+/// Whether the release command allows a deployment to proceed.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Gate {
-    /// There is nothing to run, or it ended well.
+    /// There is no command, or it has succeeded.
     Open,
-    /// To be placed now.
+    /// The command must be placed now.
     Place,
-    /// It runs, or another one still does.
+    /// The command, or that of an earlier deployment, is still running.
     Wait {
         why: Reason,
         until: Timestamp,
@@ -29,16 +30,17 @@ pub(crate) enum Gate {
     Failed(Reason),
 }
 
-/// Whether a deployment that begins so runs the command of its release. A restart or a change of number starts nothing
-/// that was not prepared before; going back to a release must not migrate again.
+/// Returns whether a deployment with this trigger runs the release command. A restart or scaling starts only a release
+/// that is already prepared, and a rollback must not run migrations again.
 pub(crate) fn is_wanted(workload: &Workload, release: &Release, trigger: &str) -> bool {
     release.spec.update.release.is_some() && (matches!(trigger, "deploy" | "retry") || workload.stable.is_none())
 }
 
-/// Whether copies of the release of the newest deployment must not start, as its command has not ended well.
+/// Returns whether replicas of the newest deployment's release must wait because its release command has not succeeded.
 pub(crate) fn is_shut(state: &State, workload: &Workload, newest: &Deployment) -> bool {
     let release = state.release(&workload.key, newest.release);
-    // One that finds all copies in place succeeds as soon as its command has ended well, and prepares nothing.
+    // A deployment whose replicas are all in place succeeds as soon as its command does, without being marked as
+    // prepared.
     let unproven = !newest.prepared && newest.phase != DeploymentPhase::Succeeded;
     unproven && workload.release == newest.release && release.is_some_and(|r| is_wanted(workload, r, &newest.trigger))
 }
@@ -52,7 +54,7 @@ pub(crate) fn gate(state: &State, workload: &Workload, deployment: &Deployment, 
     let until = |alloc: &Alloc| over_at(alloc.created_at, Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0), now);
     let on = |alloc: &Alloc| state.nodes.get(&alloc.node).map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone());
     let Some(id) = deployment.release_step else {
-        // That of a deployment before may still be at work: two migrations at a time are worse than none.
+        // An earlier deployment's command may still be running, and two migrations must not run at once.
         let other = state.allocs_in(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
         return match other {
             Some(other) => Gate::Wait { why: Reason::ReleaseCommandRuns { node: on(other), release: other.release }, until: until(other) },

@@ -1,12 +1,13 @@
-//! Emptying nodes, and evening them out. Pure: says which copies are to move; the reconciler moves them.
+//! Node drains and rebalancing. This module selects the allocations to migrate, and the reconciler migrates them.
 //!
 //! ```text
-//!   cordoned, draining ── services, wave by wave ── jobs left to finish ── daemons ── agent holds none ──► drained
-//!          └── deadline ──► what is left is stopped, whether there is room elsewhere or not
+//!   cordoned, draining ── services, wave by wave ── jobs run to completion ── daemons ── none left ──► drained
+//!          └── deadline ──► remaining allocations are stopped, even without capacity elsewhere
 //! ```
 //!
-//! A wave of a workload is as large as may be missing of it (`update.max_unavailable`, at most `update.parallel`): a copy is flagged only while so many
-//! others are really ready that the rest may be missing. A replacement that merely runs counts for nothing.
+//! A workload's wave size is the number of replicas that may be unavailable (`update.max_unavailable`, at most
+//! `update.parallel`). A replica is marked for migration only while enough others are ready. A replacement that is
+//! running but not ready does not count.
 
 mod preview;
 mod rebalance;
@@ -22,21 +23,21 @@ use crate::state::{Alloc, Command, Drain, Node, State, Workload};
 pub use preview::{Fate, Fated, Preview, preview};
 pub use rebalance::{Move, rebalance};
 
-/// Most copies flagged or stopped in one batch.
+/// Maximum number of allocations marked or stopped in one batch.
 const BATCH_MAX: usize = 500;
 
-/// What to propose of drains.
+/// The changes that active drains need.
 #[derive(Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// Copies to be replaced elsewhere.
+    /// Allocations to replace on other nodes.
     pub migrate: Vec<AllocId>,
-    /// Copies that leave without waiting for a replacement.
+    /// Allocations to stop without waiting for a replacement.
     pub stop: Vec<(AllocId, Reason)>,
     pub commands: Vec<Command>,
     pub wake_at: Option<Timestamp>,
 }
 
-/// The next wave of every drain under way.
+/// Computes the next wave of every active drain.
 pub fn decide(state: &State, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let mut missing = Missing { state, may_move: BTreeMap::new() };
@@ -51,7 +52,7 @@ pub fn decide(state: &State, now: Timestamp) -> Outcome {
     outcome
 }
 
-/// The moves of automatic rebalancing, once in each interval; none is an answer too, and begins the next interval.
+/// Returns the automatic rebalancing command once per interval. A command with no moves also starts the next interval.
 pub fn by_itself(state: &State, now: Timestamp) -> Option<Command> {
     let row = state.rebalance.filter(|row| row.automatic && now >= known(row.since, now) + row.every)?;
     let busy = state.nodes.values().any(|n| n.is_draining()) || state.allocs.values().any(|a| a.run && a.migrate);
@@ -59,14 +60,14 @@ pub fn by_itself(state: &State, now: Timestamp) -> Option<Command> {
     Some(Command::Rebalance { moves: moves.into_iter().map(|m| m.alloc).collect() })
 }
 
-/// A copy that still keeps its node from being empty.
+/// Returns whether an allocation keeps the drain from completing.
 fn holds(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
     !(alloc.has_ended() || drain.keep_daemons && kind_of(state, alloc) == Some(Kind::Daemon))
 }
 
 fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, missing: &mut Missing<'_>, outcome: &mut Outcome) {
     let left: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| holds(state, drain, a)).collect();
-    // What should not run on a node that does not answer will be stopped when it is back.
+    // On an unreachable node, allocations that should not run are stopped when the node returns.
     if left.iter().all(|a| !node.up && !a.run) {
         return outcome.commands.push(Command::NodeDrained { node: node.id });
     }
@@ -87,7 +88,7 @@ fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, missing:
         let goes = match kind_of(state, alloc) {
             Some(Kind::Service) => missing.may_move(alloc),
             Some(Kind::Daemon) => only_daemons,
-            Some(Kind::Job) => false, // left to finish
+            Some(Kind::Job) => false, // Jobs run to completion.
             None => true,
         };
         if goes {
@@ -98,19 +99,19 @@ fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, missing:
 
 fn kind_of(state: &State, alloc: &Alloc) -> Option<Kind> {
     if alloc.is_release_step() {
-        return Some(Kind::Job); // left to finish
+        return Some(Kind::Job); // A release command runs to completion, like a job.
     }
     state.release(&alloc.key, alloc.release).map(|r| r.spec.kind)
 }
 
-/// How many copies of a service may be missing at a time.
+/// Returns how many replicas of a service may be unavailable at once.
 fn wave(spec: &WorkloadSpec, copies: u32) -> u32 {
     let update = &spec.update;
-    // Where none may be missing, one at a time is replaced before it goes.
+    // If none may be unavailable, replicas are replaced one at a time before they stop.
     update.max_unavailable.map_or(u32::MAX, |amount| amount.at_most(copies)).min(update.parallel).max(1)
 }
 
-/// Counts, for each workload, how many more of its copies may be asked to move.
+/// Tracks how many more replicas of each workload may be migrated.
 struct Missing<'a> {
     state: &'a State,
     may_move: BTreeMap<WorkloadKey, u32>,
@@ -118,7 +119,7 @@ struct Missing<'a> {
 
 impl Missing<'_> {
     fn may_move(&mut self, alloc: &Alloc) -> bool {
-        // One that serves nobody costs nothing to move.
+        // A replica that is not serving can move without disruption.
         if !alloc.is_ready() {
             return true;
         }
@@ -131,7 +132,7 @@ impl Missing<'_> {
         true
     }
 
-    /// Ready copies that stay, beyond those that must.
+    /// Counts the ready, non-migrating replicas in excess of the required minimum.
     fn count(state: &State, workload: &Workload) -> u32 {
         let Some(release) = state.release(&workload.key, workload.release) else { return 0 };
         let copies = crate::deployments::serving_copies(state, workload);
@@ -143,7 +144,7 @@ impl Missing<'_> {
     }
 }
 
-/// What is left on a draining node, and why it has not gone yet.
+/// Lists the allocations left on a draining node, each with the reason why it is still there.
 pub fn waiting(state: &State, node: NodeId) -> Vec<(String, String)> {
     let Some((row, drain)) = state.nodes.get(&node).and_then(|n| Some((n, n.drain.as_ref()?))) else { return vec![] };
     let why = |alloc: &Alloc| match kind_of(state, alloc) {

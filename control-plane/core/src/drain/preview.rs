@@ -1,4 +1,4 @@
-//! What a drain would do, copy by copy, before anything is touched.
+//! Dry run of a drain: predicts what would happen to each replica.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use super::{kind_of, wave};
 use crate::scheduler::{self, Ask, View};
 use crate::state::{Node, State};
 
-/// What would become of one copy.
+/// The predicted effect of a drain on one replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fated {
-    /// `shop/prod/web-0`
+    /// The replica's full name, such as `shop/prod/web-0`.
     pub copy: String,
     pub key: WorkloadKey,
     pub fate: Fate,
@@ -20,30 +20,30 @@ pub struct Fated {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fate {
-    /// Its replacement starts on this node first.
+    /// A replacement starts on this node before the replica stops.
     Moves { to: NodeId, to_name: String },
-    /// No node has room: it stays until one has, or until the deadline.
+    /// No node has capacity. The replica stays until one does, or until the deadline.
     Waits { why: Reason },
-    /// A job's copy: it stays until it ends, or until the deadline.
+    /// A job's replica stays until it ends, or until the deadline.
     Finishes,
-    /// A daemon's copy: it stops last.
+    /// A daemon's replica stops last.
     StopsLast,
-    /// A daemon's copy, and daemons stay.
+    /// A daemon's replica stays because the drain keeps daemons.
     Stays,
 }
 
-/// A whole drain, as it would go if nothing else happened.
+/// The predicted course of a drain, assuming that nothing else changes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Preview {
     pub copies: Vec<Fated>,
-    /// Most waves any workload needs.
+    /// The largest number of waves that any workload needs.
     pub waves: u32,
 }
 
-/// Places each copy of the node elsewhere, in turn, as the reconciler would.
+/// Simulates a drain by placing each of the node's replicas elsewhere in turn, as the reconciler would.
 pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> Preview {
     let mut cordoned = state.clone();
-    cordoned.quotas = Default::default(); // a copy takes its share along
+    cordoned.quotas = Default::default(); // A migrated replica keeps its share of the quota.
     if let Some(row) = state.nodes.get(&node) {
         cordoned.nodes.insert(node, Arc::new(Node { cordoned: true, ..Node::clone(row) }));
     }
@@ -57,13 +57,13 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
             Some(Kind::Daemon) => Fate::StopsLast,
             _ => {
                 *of_workload.entry(&alloc.key).or_default() += 1;
-                // A replacement is of the release that should run now.
+                // The replacement uses the workload's current release.
                 let release = state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release));
                 let spec = release.map(|r| &*r.spec);
                 let place = spec.and_then(|spec| view.place(Ask { key: &alloc.key, spec, alloc: alloc.id, troubled: &[node] }));
                 match place {
                     Some((to, _)) => Fate::Moves { to, to_name: state.nodes.get(&to).map_or_else(String::new, |n| n.facts.name.clone()) },
-                    // What earlier copies of this drain would take counts too, so a node may refuse only here.
+                    // Earlier replicas of this drain also use capacity, so a node may be full only in the simulation.
                     None => Fate::Waits {
                         why: spec
                             .and_then(|spec| scheduler::why_nowhere(&cordoned, &alloc.key, spec, now))

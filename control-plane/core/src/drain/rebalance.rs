@@ -1,9 +1,9 @@
-//! Which copies to move so that nodes are used more evenly: an opt-in, within a budget.
+//! Opt-in rebalancing: selects a limited number of replicas to migrate so that nodes are used more evenly.
 //!
-//! First copies of one service that share a node while another that may take one has none; then from the nodes that are
-//! used most to those used least, as long as that brings the two nearer together. Copies move one by one on paper,
-//! so that the next choice knows the one before; what is under way counts as done. No copy moves against what its workload
-//! wishes for, and in a pool that is packed some nodes are to be full.
+//! First, replicas of a service that share a node move to eligible nodes with fewer of them. Then replicas move from
+//! the most to the least utilized nodes, as long as that narrows the gap. Moves are simulated one by one, so each
+//! choice accounts for the earlier ones, and migrations in progress count as done. No move goes against a workload's
+//! placement preferences. Bin-packed pools are not evened out, because some of their nodes are meant to be full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,24 +15,24 @@ use super::kind_of;
 use crate::scheduler::{Taken, fits_with, liking, taken, value_of};
 use crate::state::{Alloc, Layout, Node, State};
 
-/// Nodes whose use differs by no more than this, in thousandths, are even enough.
+/// Two nodes count as balanced if their utilization differs by at most this many thousandths.
 const EVEN_ENOUGH: u64 = 200;
-/// So many of the fullest nodes of a pool are tried with so many of the emptiest: not every copy may go everywhere.
+/// Number of a pool's fullest and emptiest nodes that are paired up, since not every replica fits on every node.
 const NODES_TRIED: usize = 20;
 
-/// One move, and why.
+/// One proposed migration and its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub alloc: AllocId,
-    /// `shop/prod/web-0`
+    /// The replica's full name, such as `shop/prod/web-0`.
     pub copy: String,
     pub from: NodeId,
-    /// Where there is room now; the scheduler has the last word.
+    /// A node that has capacity now. The scheduler makes the final choice.
     pub to: NodeId,
     pub why: String,
 }
 
-/// At most `most` moves, the most useful first.
+/// Proposes at most `limit` moves, the most useful first.
 pub fn rebalance(state: &State, now: Timestamp, most: usize) -> Vec<Move> {
     let mut paper = Paper::of(state, now);
     let mut moves = Vec::new();
@@ -44,14 +44,14 @@ pub fn rebalance(state: &State, now: Timestamp, most: usize) -> Vec<Move> {
     moves
 }
 
-/// The nodes as they would be after the moves so far.
+/// The nodes as they would be after the moves proposed so far.
 struct Paper<'a> {
     state: &'a State,
     now: Timestamp,
     nodes: BTreeMap<NodeId, (&'a Node, Taken)>,
-    /// Copies that may move, by where they are.
+    /// Replicas that may move, by node.
     copies: BTreeMap<NodeId, Vec<&'a Alloc>>,
-    /// Copies of each service on each node.
+    /// Number of replicas of each service on each node.
     of: BTreeMap<(&'a WorkloadKey, NodeId), u32>,
 }
 
@@ -65,8 +65,8 @@ impl<'a> Paper<'a> {
             let whole = state.allocs_of(&workload.key).filter(|a| a.run).all(|a| a.is_ready() && !a.migrate);
             for alloc in state.allocs_of(&workload.key).filter(|a| a.run && kind_of(state, a) == Some(Kind::Service)) {
                 *paper.of.entry((&workload.key, alloc.node)).or_default() += 1;
-                // One that is changing or not whole is left alone, what has its data here can go nowhere, and one of which there may
-                // never be two would be missing while it moves.
+                // Skip workloads that are being deployed or are degraded. Replicas with volumes cannot move, and
+                // exclusive replicas would be unavailable while they move.
                 let placement = state.release(&alloc.key, alloc.release).map(|r| &r.spec.placement);
                 let bound = placement.is_some_and(|p| p.exclusive || !p.volumes.is_empty());
                 if !moving && whole && !bound && paper.nodes.contains_key(&alloc.node) {
@@ -77,6 +77,8 @@ impl<'a> Paper<'a> {
         paper
     }
 
+    /// Returns a node's utilization in thousandths, with `more` added and `less` removed. The busier of CPU and memory
+    /// counts.
     fn share(&self, node: NodeId, more: Option<&Alloc>, less: Option<&Alloc>) -> u64 {
         let Some((row, taken)) = self.nodes.get(&node) else { return 0 };
         let ask = |alloc: Option<&Alloc>| {
@@ -89,7 +91,8 @@ impl<'a> Paper<'a> {
         cpu.max(share((taken.memory + more_memory).saturating_sub(less_memory), row.facts.memory.0))
     }
 
-    /// There is room, and by what its workload wishes for it is no worse a place than the one it has.
+    /// Returns whether `node` has capacity and satisfies the workload's placement preferences at least as well as the
+    /// current node.
     fn fits(&self, alloc: &Alloc, node: NodeId) -> bool {
         let (Some((to, taken)), Some((from, _))) = (self.nodes.get(&node), self.nodes.get(&alloc.node)) else { return false };
         let Some(release) = self.state.release(&alloc.key, alloc.release) else { return false };
@@ -109,7 +112,7 @@ impl<'a> Paper<'a> {
         self.of.get(&(&alloc.key, node)).copied().unwrap_or(0)
     }
 
-    /// Two copies of one service on a node, while another node has two fewer.
+    /// Finds a replica that shares a node with another of its service while some other node has at least two fewer.
     fn shared(&self) -> Option<Move> {
         for (from, copies) in &self.copies {
             for alloc in copies.iter().filter(|a| self.count(a, *from) > 1) {
@@ -124,7 +127,7 @@ impl<'a> Paper<'a> {
         None
     }
 
-    /// From a node used more to one of its pool used less, if that brings them nearer.
+    /// Finds a move from a busier to a less busy node of the same pool that narrows the gap.
     fn uneven(&self) -> Option<Move> {
         let mut pools: BTreeMap<&str, Vec<(u64, NodeId)>> = BTreeMap::new();
         for (id, (node, _)) in &self.nodes {
@@ -139,13 +142,13 @@ impl<'a> Paper<'a> {
         })
     }
 
-    /// The best move from the one to the other; `high` and `low`: how much they are used.
+    /// Returns the best move between two nodes, whose utilizations are `high` and `low`.
     fn nearer(&self, (high, from): (u64, NodeId), (low, to): (u64, NodeId)) -> Option<Move> {
         if high.saturating_sub(low) <= EVEN_ENOUGH {
             return None;
         }
         let candidates = self.copies.get(&from)?.iter().filter(|a| self.fits(a, to) && self.count(a, to) < self.count(a, from));
-        // The one after which the fuller of the two is used least, and never more than before.
+        // Pick the move that minimizes the utilization of the fuller node. It must be lower than before.
         let after = |a: &&&Alloc| self.share(from, None, Some(a)).max(self.share(to, Some(a), None));
         let best = candidates.min_by_key(|a| (after(a), a.id))?;
         (after(&best) < high).then(|| self.moving(best, to, format!("its node is used to {}%, the other to {}%", high / 10, low / 10)))
@@ -158,7 +161,7 @@ impl<'a> Paper<'a> {
     fn take(&mut self, done: &Move) {
         let Some(copies) = self.copies.get_mut(&done.from) else { return };
         let Some(at) = copies.iter().position(|a| a.id == done.alloc) else { return };
-        let alloc = copies.remove(at); // moved once is enough
+        let alloc = copies.remove(at); // Each replica moves at most once.
         if copies.is_empty() {
             self.copies.remove(&done.from);
         }

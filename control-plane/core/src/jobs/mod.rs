@@ -1,8 +1,8 @@
-//! What is to be done about the runs of a job: which instants of its schedule get one, whose turn it is, what the end
-//! of a copy means. Placing and stopping copies is the reconciler's part.
+//! Job run scheduling: decides which scheduled times get a run, which run starts next, and what an allocation's exit
+//! means for its run. The reconciler places and stops the allocations.
 //!
-//! The proposer computes everything from cron lines and time zones; `apply` only compares instants. An instant is
-//! decided once: [`JobRow::decided`] only grows, so no leader, however it came to lead, starts one again.
+//! The proposer evaluates cron expressions and time zones; `apply` only compares timestamps. Each scheduled time is
+//! decided once: [`JobRow::decided`] only increases, so no later leader can start it again.
 
 mod schedule;
 
@@ -20,15 +20,15 @@ use crate::state::{Alloc, JobRow, JobRun, Release, RunPhase, RunStep, State, Wor
 pub(crate) use schedule::decided_by;
 pub use schedule::next_due;
 
-/// Most steps of one batch.
+/// Maximum number of steps in one batch.
 pub const STEPS_MAX: usize = 1000;
 
-/// What to propose for one job, and when to look again.
+/// The steps to propose for one job, and when to check it again.
 #[derive(Debug, Default)]
 pub(crate) struct Decision {
     pub steps: Vec<RunStep>,
     pub wake_at: Option<Timestamp>,
-    /// See [`lacks`].
+    /// See [`unmet_precondition`].
     pub lacks: Option<Reason>,
 }
 
@@ -38,7 +38,7 @@ impl Decision {
     }
 }
 
-/// The next steps of a job.
+/// Computes the next steps of a job.
 pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Decision {
     let mut decision = Decision::default();
     let key = &workload.key;
@@ -69,8 +69,8 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
     decision
 }
 
-/// Why a job begins no run: the deployment of its release has not begun, or failed before it had, and what the release needs
-/// is not there.
+/// Returns why a job cannot start runs: its deployment has not started, or failed before starting, and a precondition
+/// of the release is not met.
 pub(crate) fn lacks(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id))?;
     if newest.prepared || !(newest.phase.is_forward() || newest.phase == DeploymentPhase::Failed) {
@@ -80,13 +80,13 @@ pub(crate) fn lacks(state: &State, workload: &Workload, release: &Release, now: 
     paused.or_else(|| preflight(state, workload, release, now))
 }
 
-/// The run of a release, the same whoever computes it.
+/// Returns the deterministic ID of the run that a release triggers.
 fn deploy_run_id(workload: &Workload, release: u64) -> RunId {
-    // Far from any instant a schedule names: no two are taken for one.
+    // This timestamp is far from any scheduled time, so the IDs cannot collide.
     scheduled_run_id(&workload.key, Timestamp(u64::MAX - release))
 }
 
-/// What the copies of an active run have come to.
+/// Records the results of an active run's allocations, and enforces its start timeout.
 fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now: Timestamp, decision: &mut Decision) {
     let (key, number) = (&run.job, run.number);
     let mut failures = run.failures;
@@ -96,7 +96,7 @@ fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now
             decision.steps.push(RunStep::Done { key: key.clone(), number, alloc: done.id });
             continue;
         }
-        // One that was told to stop, or to move, is no try that failed.
+        // An allocation that was stopped or migrated is not a failed attempt.
         for failed in ended.iter().filter(|a| a.run && !a.migrate) {
             failures += 1;
             let retry_at = (failures <= rules.retries).then(|| now + pause(release, failures));
@@ -119,18 +119,18 @@ fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now
     }
 }
 
-/// The pause after so many failures: that of a restart, doubling.
+/// Returns the delay after `failures` failed attempts: the restart delay with exponential backoff.
 fn pause(release: &Release, failures: u32) -> Span {
     let restart = &release.spec.restart;
     Span(restart.delay.0.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(restart.delay_max.0))
 }
 
-/// When a run is tried again, if that is still to come. No pause is longer than the release allows.
+/// Returns the time of a run's pending retry, if any. The delay never exceeds the release's maximum.
 pub(crate) fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Option<Timestamp> {
     run.retry_at.filter(|at| known(*at, now + release.spec.restart.delay_max) > now)
 }
 
-/// Gives runs that wait their turn. One that was cancelled counts as active until its copies are gone.
+/// Starts waiting runs. A cancelled run counts as active until its allocations have ended.
 fn begin(state: &State, workload: &Workload, rules: &Runs, decision: &mut Decision) {
     let key = &workload.key;
     let lingers = |run: &&Arc<JobRun>| {
@@ -149,7 +149,7 @@ fn begin(state: &State, workload: &Workload, rules: &Runs, decision: &mut Decisi
     }
 }
 
-/// Why a run that is not over does not run yet.
+/// Returns why an unfinished run is not running yet.
 pub fn waits_for(state: &State, run: &JobRun, now: Timestamp) -> Option<Reason> {
     let workload = state.workload(&run.job)?;
     let release = state.release(&run.job, workload.release)?;

@@ -1,4 +1,4 @@
-//! Which instants of a schedule get a run.
+//! Decides which scheduled times of a cron job get a run.
 
 use optimus_common::spec::job::MISSED_MAX;
 use optimus_common::spec::{Instance, Missed, Overlap, Schedule, Timetable};
@@ -8,10 +8,10 @@ use super::Decision;
 use crate::ahead::is_ahead;
 use crate::state::{Due, JobRow, Release, RunPhase, RunStep, SkipReason, State, Workload, scheduled_run_id};
 
-/// Later than this a run counts as missed. Longer than a change of leaders takes.
+/// A run that is later than this counts as missed. The limit is longer than a leader election.
 const LATE_MAX: Span = Span::secs(60);
 
-/// The next instant of a schedule after `after`.
+/// Returns the first scheduled time after `after`.
 pub fn next_due(key: &WorkloadKey, schedule: &Schedule, after: Timestamp) -> Option<Due> {
     let table = Timetable::of(schedule).ok()?;
     table.after(after).map(|next| due(key, schedule, next))
@@ -19,14 +19,16 @@ pub fn next_due(key: &WorkloadKey, schedule: &Schedule, after: Timestamp) -> Opt
 
 fn due(key: &WorkloadKey, schedule: &Schedule, instance: Instance) -> Due {
     let Instance { at, local } = instance;
-    // From the run's id, so that it is the same on every server and another at each run.
+    // The jitter is derived from the run's ID, so it is the same on every server and differs between runs.
     let id = scheduled_run_id(key, at).0.as_u128();
     let jitter = if schedule.jitter.0 == 0 { 0 } else { (id % u128::from(schedule.jitter.0 + 1)) as u64 };
     Due { at, local, start_at: at + Span(jitter) }
 }
 
-/// Every instant up to this one has been decided. A leader whose clock was far ahead has decided some that are still to come: of those
-/// [`JobRow::next`] tells. [`JobRow::decided`] stays, for it may be the present clock that is wrong.
+/// Returns the time up to which all scheduled times have been decided.
+///
+/// A leader whose clock was far ahead may have decided future times. In that case [`JobRow::next`] is used instead.
+/// [`JobRow::decided`] is not reset, because the current clock may be the wrong one.
 pub(crate) fn decided_by(row: &JobRow, now: Timestamp) -> Timestamp {
     match &row.next {
         _ if !is_ahead(row.decided, now) => row.decided,
@@ -38,7 +40,7 @@ pub(crate) fn decided_by(row: &JobRow, now: Timestamp) -> Timestamp {
 pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row: &JobRow, now: Timestamp, decision: &mut Decision) {
     let (key, schedule) = (&workload.key, release.spec.schedule.as_ref());
     let decided = decided_by(row, now);
-    // Where a clock was wrong, `next` may not be what comes next.
+    // After a clock error, the stored `next` may not be the next scheduled time.
     let in_doubt = decided != row.decided || row.next.as_ref().is_some_and(|next| next.at <= decided);
     let astray = || in_doubt && schedule.is_some_and(|schedule| next_due(key, schedule, decided) != row.next);
     if row.armed_release != release.number || astray() {
@@ -49,7 +51,7 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
     if now < next.start_at {
         return decision.wake(next.start_at);
     }
-    // The state holds only what was read well once.
+    // The state holds only schedules that have already been validated.
     let Ok(table) = Timetable::of(schedule) else { return };
     let (instants, _) = table.between(decided, now, MISSED_MAX);
     let dues: Vec<Due> = instants.into_iter().map(|i| due(key, schedule, i)).take_while(|d| d.start_at <= now).collect();
@@ -61,7 +63,7 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
         let late = is_late(due, now);
         let start = match (start, schedule.overlap, live) {
             (Err(why), ..) => Err(why),
-            // Those made up for queue behind each other: with one active at a time they do not overlap.
+            // Catch-up runs queue behind each other, so they do not overlap when only one may be active.
             (Ok(()), Overlap::Forbid, Some(run)) if !(late && schedule.missed == Missed::RunAll) => Err(SkipReason::Overlap { run }),
             (Ok(()), Overlap::Replace, Some(_)) => {
                 for run in state.live_runs(key) {
@@ -78,7 +80,7 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
         }
         let start = start.map(|()| scheduled_run_id(key, due.at));
         let next = table.after(due.at).map(|next| self::due(key, schedule, next));
-        // Of instants skipped in a row the last says it all.
+        // Of consecutive skipped times, only the last is recorded.
         if let (Err(_), Some(RunStep::Due { start: Err(_), .. })) = (&start, steps.last()) {
             steps.pop();
         }
@@ -87,7 +89,7 @@ pub(super) fn decide(state: &State, workload: &Workload, release: &Release, row:
     decision.steps.extend(steps);
 }
 
-/// A new release follows its schedule from now on, or goes on with it if it is as before.
+/// Activates a new release's schedule from now on. An unchanged schedule continues where it left off.
 fn arm(state: &State, key: &WorkloadKey, release: &Release, row: &JobRow, now: Timestamp) -> RunStep {
     let schedule = release.spec.schedule.as_ref();
     let before = state.release(key, row.armed_release).and_then(|r| r.spec.schedule.as_ref());
@@ -106,7 +108,7 @@ fn is_late(due: &Due, now: Timestamp) -> bool {
     now.since(due.start_at) > LATE_MAX
 }
 
-/// Which of the instants that have come get a run, leaving out what else runs.
+/// Applies the missed-run policy to the due times, ignoring overlap with other runs.
 fn choose(missed: Missed, dues: &[Due], now: Timestamp) -> Vec<Result<(), SkipReason>> {
     let last = dues.len().saturating_sub(1);
     let choice = |(n, due): (usize, &Due)| match missed {

@@ -1,4 +1,4 @@
-//! What the slots of a workload should hold now: which releases, in how many slots, and how fast they may change.
+//! Computes what a workload's slots should hold now: which releases, in how many slots, and how fast they may change.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use optimus_common::spec::{Strategy, WorkloadSpec};
 
 use crate::state::{Deployment, Release, State, Workload};
 
-/// How fast copies may be exchanged.
+/// Limits on how fast replicas are replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Budget {
-    /// Slots that may be between two states at once.
+    /// Maximum number of slots in transition at once.
     pub parallel: u32,
-    /// Copies there may be beyond the wanted number.
+    /// Maximum number of replicas above the desired count.
     pub surge: u32,
-    /// Copies that may be missing, as far as somebody said so.
+    /// Maximum number of unavailable replicas. `None` if the spec sets no limit.
     pub unavailable: Option<u32>,
 }
 
@@ -23,47 +23,49 @@ impl Budget {
         let update = &spec.update;
         let parallel = update.parallel.max(1);
         if spec.placement.exclusive {
-            // The old copy ends first, always.
+            // The old replica always stops first.
             return Budget { parallel, surge: 0, unavailable: Some(update.max_unavailable.map_or(parallel, |a| a.at_most(copies).max(1))) };
         }
         let surge = update.max_surge.map_or(parallel, |a| a.of(copies));
-        // A share of few copies may come to nothing; where none may be beside either, one at a time goes all the same.
+        // A percentage of few replicas may round to zero. If no surge is allowed either, replace one replica at a time.
         let least = u32::from(surge == 0);
         let unsaid = (surge == 0).then_some(parallel);
         Budget { parallel, surge, unavailable: update.max_unavailable.map(|a| a.at_most(copies).max(least)).or(unsaid) }
     }
 }
 
+/// The releases that a workload's slots should hold in this pass, and the rules for replacing replicas.
 pub(super) struct Aim<'a> {
     /// The release that should run.
     pub target: &'a Arc<Release>,
-    /// The one before, while its copies are still replaced by its own.
+    /// The previous release, while its lost replicas are still replaced with the same release.
     pub before: Option<&'a Arc<Release>>,
-    /// Slots below this should hold a copy of the target.
+    /// Slots below this index should hold a replica of the target.
     pub target_slots: u32,
-    /// Slots below this should hold a copy of the release before, while both are kept.
+    /// Slots below this index should hold a replica of the previous release, while both releases are kept.
     pub before_slots: u32,
-    /// Copies of the release before are not stopped for one of the target.
+    /// Replicas of the previous release are not stopped in favor of the target.
     pub keep: bool,
-    /// They are there beside a copy of the target as well; otherwise in its place.
+    /// The previous release runs alongside the target in each slot, rather than only in its place.
     pub beside: bool,
-    /// No copy of the target is placed.
+    /// No new replica of the target is placed.
     pub hold: bool,
-    /// Nor to replace one that was lost: its release command has not ended well.
+    /// Not even a lost replica of the target is replaced, because the release command has not succeeded.
     pub shut: bool,
-    /// What did not prove itself makes way for what runs.
+    /// Replicas that never became healthy are stopped in favor of running ones.
     pub drop_unproven: bool,
-    /// Going back: nothing to be careful with.
+    /// A rollback is in progress, so the outgoing replicas need less protection.
     pub going_back: bool,
-    /// A deployment goes forward, with something to go back to.
+    /// A deployment is moving forward and has a previous release to roll back to.
     pub update: bool,
     pub budget: Budget,
-    /// Most copies that may run at once.
+    /// Maximum number of replicas that may run at once.
     pub most: u32,
 }
 
 impl<'a> Aim<'a> {
-    /// `lacks`: the deployment may not begin yet. None: the workload has no release that is kept.
+    /// Computes the target. `is_blocked` means that the deployment may not start yet. Returns `None` if the workload's
+    /// release is no longer stored.
     pub fn of(state: &'a State, workload: &Workload, newest: Option<&Deployment>, lacks: bool) -> Option<Aim<'a>> {
         let target = state.release(&workload.key, workload.release)?;
         let copies = workload.copies;
@@ -93,7 +95,7 @@ impl<'a> Aim<'a> {
         aim.hold = forward && (lacks || deployment.paused.is_some()) || failed && aim.before.is_some();
         let begins = lacks && deployment.phase == DeploymentPhase::Preparing;
         aim.beside = aim.before.is_some() && (deployment.keeps_old() || begins);
-        // Whatever became of the deployment: nothing starts by a release whose command did not end well.
+        // Whatever the deployment's phase, no replica starts until the release command has succeeded.
         aim.shut = crate::deployments::is_shut(state, workload, deployment);
         aim.hold |= aim.shut;
         aim.keep = aim.beside || aim.hold;
@@ -108,29 +110,29 @@ impl<'a> Aim<'a> {
     }
 }
 
-/// The wanted number, of whichever release wants more, and what its way of taking over puts beside it.
+/// Returns the larger desired count of the two releases, plus the extra replicas that the strategy allows.
 fn most(state: &State, spec: &WorkloadSpec, workload: &Workload, newest: Option<&Deployment>) -> u32 {
     let copies = workload.copies;
     let surge = Budget::of(spec, copies).surge;
-    // Beside one that failed and stays, all that was there before does too.
+    // If a failed deployment is left in place, all earlier replicas stay too.
     let Some(deployment) = newest.filter(|d| !d.phase.is_final() || keeps_before(workload, d)) else { return copies + surge };
     let all = deployment.from_copies.unwrap_or(copies).max(copies);
     if !deployment.phase.is_forward() || !deployment.keeps_old() {
         return all + surge;
     }
-    // Two sets that stay leave a node as copies do at any other time.
+    // While both sets are kept, migrations get the usual surge.
     let leaves = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
     let beside = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.of(copies) };
     all + beside + leaves
 }
 
-/// Copies of the release before may still be placed.
+/// Returns whether replicas of the previous release may still be placed.
 pub(crate) fn keeps_before(workload: &Workload, newest: &Deployment) -> bool {
     let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
     newest.from_release.is_some() && (newest.phase.is_forward() || held)
 }
 
-/// How many copies of its release a deployment wants at its present step.
+/// Returns how many replicas of its release a deployment requires at its current step.
 pub(crate) fn wanted_now(state: &State, workload: &Workload, deployment: &Deployment) -> u32 {
     let canary = deployment.strategy == Strategy::Canary && deployment.keeps_old();
     match state.release(&workload.key, deployment.release) {

@@ -1,8 +1,10 @@
-//! Daemons: one copy on every node that matches. It follows nodes as they join and leave; an update moves a few nodes
-//! at a time, each by stopping its copy before the new one starts, so that a node never has two.
+//! Reconciles daemons, which run one replica on every matching node.
 //!
-//! A copy's slot is its node's: the one its newest copy there had, else the lowest that no copy or record of the
-//! daemon uses. So `logger-3` stays on its node for as long as that keeps any trace of it.
+//! A daemon follows nodes as they join and leave. An update proceeds a few nodes at a time and stops the old replica
+//! before starting the new one, so a node never runs two.
+//!
+//! Each node has its own slot: that of its newest allocation, or else the lowest slot that no allocation record uses.
+//! `logger-3` therefore stays on its node as long as any record of it is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,22 +18,23 @@ use crate::deployments::{RESTARTS_MAX, deadline_at, failed_too_often, may_adopt}
 use crate::scheduler::{self, Ask, suits};
 use crate::state::{Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload};
 
-/// How far a node is.
+/// Rollout progress of a daemon on one node.
 #[derive(Debug, Clone, PartialEq)]
 enum Place {
-    /// Its copy of the wanted release has been ready for long enough.
+    /// The replica of the target release has been ready for long enough.
     Settled,
-    /// Something is on its way, to or from it.
+    /// A replica is starting or stopping.
     Moving,
-    /// Another release runs. `serving`: and is ready.
+    /// Another release is running. `serving` is set if it is ready.
     Old { serving: bool },
-    /// Nothing is there.
+    /// The node has no replica.
     Empty,
-    /// Nothing of the wanted release fits. Another one may run on there.
+    /// The target release does not fit. Another release may keep running there.
     NoRoom,
 }
 
-/// The nodes a daemon is wished for: those that match and answer. A cordoned node keeps what it has, but gets nothing.
+/// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets
+/// no new one.
 pub fn nodes_wanted<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
     state.nodes.values().filter(move |node| {
         let holds = || state.allocs_on(node.id).any(|a| a.key == workload.key && a.run && !a.migrate);
@@ -39,7 +42,7 @@ pub fn nodes_wanted<'a>(state: &'a State, workload: &'a Workload, release: &'a R
     })
 }
 
-/// The nodes a daemon should have a copy on and has not, and why.
+/// Lists the nodes that lack their daemon replica, each with the reason.
 pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, most: usize) -> Vec<(u32, Reason)> {
     let Some(release) = state.release(&workload.key, workload.release) else { return vec![] };
     let slots = Slots::of(state, workload);
@@ -54,14 +57,15 @@ pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, most:
     missing.take(most).collect()
 }
 
-/// Why a copy of another release runs on where this one is wanted. Unset: it only waits for its turn, or is of this one.
+/// Returns why `release` cannot replace the allocation of another release. Returns `None` if the node only waits for
+/// its turn or already runs `release`.
 fn why_not_instead(state: &State, node: &Node, copy: &Alloc, release: &Release, now: Timestamp) -> Option<Refusal> {
     let of = state.release(&copy.key, copy.release).filter(|of| of.number != release.number && !node.cordoned)?;
     let left = scheduler::taken(state, node.id).without(copy, &of.spec);
     scheduler::fits_with(node, &left, &release.spec, None, now).err()
 }
 
-/// How many nodes of a daemon may move at a time: a share of those that match, rounded up, or a number.
+/// Returns how many nodes are updated at once: a percentage of the matching nodes, rounded up, or a fixed number.
 pub fn moves_at_a_time(release: &Release, matching: usize) -> usize {
     let update = &release.spec.update;
     match update.percent {
@@ -124,8 +128,8 @@ impl<'a> Pass<'a> {
                 waits = false;
             }
         }
-        // Before it begins, while it is paused, and when it failed and was left, no copy moves; the release before makes up for those
-        // that are missing.
+        // No replica is updated before the deployment starts, while it is paused, or after it failed without a
+        // rollback. Missing replicas are then replaced with the previous release.
         let kept = newest.filter(|d| keeps_before(workload, d));
         let stays = waits || newest.is_some_and(|d| d.paused.is_some()) || kept.is_some_and(|d| d.phase == DeploymentPhase::Failed);
         let before = kept.filter(|_| stays).and_then(|d| state.release(&workload.key, d.from_release?));
@@ -141,7 +145,7 @@ impl<'a> Pass<'a> {
             }
         }
         if waits && before.is_none() {
-            return; // nothing of a first release runs yet
+            return; // A first release has nothing to run yet.
         }
         let filler = before.unwrap_or(release);
         let goes_back = deployment.is_some_and(|d| d.phase == DeploymentPhase::RollingBack);
@@ -156,11 +160,12 @@ impl<'a> Pass<'a> {
                 place = self.put(workload, filler, node.id, slots.get(node.id));
             }
             if let Place::Old { serving } = place {
-                // Nothing could be put in its place there: it runs on, and the update is of the other nodes.
+                // A cordoned node cannot get a replacement, so its replica keeps running and the update skips the node.
                 if node.cordoned {
                     continue;
                 }
-                // So it does where the release has no room, unless it is what failed and does not even serve.
+                // The old replica also keeps running where the release does not fit, unless it is being rolled back and
+                // is not serving.
                 match stays || goes_back && !serving || self.could_follow(here, release) {
                     true => old.push((serving, here)),
                     false => place = Place::NoRoom,
@@ -170,7 +175,7 @@ impl<'a> Pass<'a> {
         }
         let moving = places.iter().filter(|p| matches!(p, Place::Moving | Place::Empty)).count();
         let may_move = if stays { 0 } else { moves_at_a_time(release, places.len()).saturating_sub(moving) };
-        old.sort_by_key(|(serving, _)| *serving); // what does not serve anyway goes first
+        old.sort_by_key(|(serving, _)| *serving); // Replicas that are not serving go first.
         for (_, here) in old.into_iter().take(may_move) {
             for alloc in here.iter().filter(|a| a.run) {
                 self.stop(alloc, Reason::Replaced { release: release.number });
@@ -181,7 +186,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// How far one node is; stops what should not be there. `stays`: no copy takes on the release as it runs.
+    /// Determines one node's progress and stops surplus allocations. If `stays` is set, no replica is updated in place.
     fn look(&mut self, release: &Release, here: &[&Arc<Alloc>], stays: bool) -> Place {
         let (mut wanted, mut old, mut leaving) = (Vec::new(), Vec::new(), false);
         for &alloc in here {
@@ -220,7 +225,7 @@ impl<'a> Pass<'a> {
         if leaving { Place::Moving } else { Place::Empty }
     }
 
-    /// Copies gave up in this slot lately: the next one waits a while.
+    /// Returns whether the slot is in backoff after recent failures.
     fn pauses(&mut self, workload: &Workload, release: &Release, index: Option<u32>) -> bool {
         let failures = index.and_then(|index| self.state.failures.get(&(workload.key.clone(), index)));
         let again = failures.and_then(|f| f.of(release.number)).map_or(Timestamp(0), |f| retry_at(f, self.now));
@@ -230,7 +235,7 @@ impl<'a> Pass<'a> {
         again > self.now
     }
 
-    /// Whether there would be room for the release where a copy of another one runs, once that has stopped.
+    /// Returns whether `release` would fit on the node once the old replica has stopped.
     fn could_follow(&mut self, here: &[&Arc<Alloc>], release: &Release) -> bool {
         let state = self.state;
         let Some(old) = here.iter().find(|a| a.run) else { return true };
@@ -247,7 +252,7 @@ impl<'a> Pass<'a> {
         Place::Moving
     }
 
-    /// A copy on a node where there is none, or what is stopped for it.
+    /// Places a replica on an empty node, or preempts others to free capacity for it.
     fn put(&mut self, workload: &Workload, release: &Release, node: NodeId, index: u32) -> Place {
         let alloc = (self.new_id)();
         let ask = Ask { key: &workload.key, spec: &release.spec, alloc, troubled: &[] };
@@ -261,7 +266,8 @@ impl<'a> Pass<'a> {
         Place::Moving
     }
 
-    /// A deployment is done when every node has settled, but for those that have no room: they are shown as missing.
+    /// Advances a daemon's deployment. It succeeds once every node has settled, except for nodes without capacity,
+    /// which are shown as missing.
     fn daemon_deployment(&mut self, workload: &Workload, deployment: &Deployment, places: &[Place]) {
         let id = deployment.id;
         let settled = places.iter().filter(|p| **p == Place::Settled).count() as u32;
@@ -306,7 +312,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// The copy need not start anew for the release, and there is room for it as it is then.
+/// Returns whether the allocation can switch to `release` without a restart and still fits on its node.
 fn may_go_on(state: &State, alloc: &Alloc, release: &Release) -> bool {
     let of = state.release(&alloc.key, alloc.release).filter(|of| may_adopt(state, of, release));
     of.is_some_and(|of| scheduler::fits_resized(state, alloc, &of.spec, &release.spec))

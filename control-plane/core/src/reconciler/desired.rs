@@ -1,4 +1,4 @@
-//! What each node should hold.
+//! Builds each node's desired set, which the leader sends to its agent.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,13 +13,13 @@ use optimus_common::{NodeId, WorkloadKey};
 
 use crate::state::{Alloc, Release, SecretKey, SecretVersion, State};
 
-/// The copies a node should hold: those that run or should, and those that have not ended yet.
+/// Returns the allocations in a node's desired set: all that have not ended, including those being stopped.
 pub fn desired_allocs(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
     let left_out = |a: &Alloc| planted("unready-left-out") && a.status.as_ref().is_some_and(|s| !s.ready);
     state.allocs_on(node).filter(move |a| !a.has_ended() && !left_out(a))
 }
 
-/// The spec as the agent of a copy receives it: that of a job's copy with what its run was given.
+/// Encodes the spec for an allocation's agent. A job's spec includes the input of its run.
 fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
     let run = (spec.kind == Kind::Job).then(|| state.run_of_slot(&alloc.key, alloc.index)).flatten();
     let Some(run) = run else { return Blob::of(spec) };
@@ -34,21 +34,21 @@ fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
     Blob::of(&WorkloadSpec { runs: Some(runs), ..spec.clone() })
 }
 
-/// Whether an agent must be told which devices a copy was given, beside its spec.
+/// Returns whether the allocation's spec must be extended with its assigned devices.
 fn has_devices(alloc: &Alloc, spec: &WorkloadSpec) -> bool {
     !alloc.devices.is_empty() || !spec.placement.given.is_empty()
 }
 
-/// The spec with the devices of one copy in it, and nobody else's.
+/// Returns the spec with exactly this allocation's devices.
 fn with_devices(alloc: &Alloc, spec: &WorkloadSpec) -> WorkloadSpec {
     let given = alloc.devices.iter().map(|(kind, id)| GivenDevice { kind: kind.clone(), id: id.clone() }).collect();
     WorkloadSpec { placement: Placement { given, ..spec.placement.clone() }, ..spec.clone() }
 }
 
-/// Opens a secret. Unset: not at the moment.
+/// Decrypts a secret. Returns `None` if it cannot be decrypted at the moment.
 pub type OpenSecret<'o> = &'o dyn Fn(&SecretKey, &SecretVersion) -> Option<SecretValue>;
 
-/// The spec of a release with the values of its secrets in it. What does not exist is not there: agents start nothing without.
+/// Returns a release's spec with its secret values. Missing secrets are omitted, and agents start nothing without them.
 fn with_secrets(state: &State, release: &Release, open: OpenSecret<'_>) -> Option<Arc<WorkloadSpec>> {
     let names = release.spec.all_secrets();
     if names.is_empty() {
@@ -59,19 +59,19 @@ fn with_secrets(state: &State, release: &Release, open: OpenSecret<'_>) -> Optio
     Some(Arc::new(WorkloadSpec { secret_values: values.collect::<Option<_>>()?, ..(*release.spec).clone() }))
 }
 
-/// None, unless everybody's secrets for whoever has some is planted.
+/// Yields nothing, unless the injected bug `secrets-of-others` is enabled, which leaks all secrets.
 fn planted_others(state: &State) -> impl Iterator<Item = (SecretKey, &Arc<SecretVersion>)> {
     let all = planted("secrets-of-others").then(|| state.secrets.iter()).into_iter().flatten();
     all.filter_map(|(key, secret)| Some((key.clone(), secret.versions.last()?)))
 }
 
-/// The spec of a release with its secrets, and encoded once it is wanted.
+/// A release's spec with its secrets, and its lazily computed encoding.
 type Told = (Arc<WorkloadSpec>, Option<Blob>);
 
-/// Some of the [`desired_allocs`] as their agent receives them. Unset: a secret could not be opened, and half a set would stop the
-/// other half.
+/// Converts some of the [`desired_allocs`] to their wire form. Returns `None` if a secret cannot be decrypted, because
+/// a partial set would stop the omitted allocations.
 pub fn desired_for<'s>(state: &'s State, allocs: impl Iterator<Item = &'s Arc<Alloc>>, open: OpenSecret<'_>) -> Option<Vec<DesiredAlloc>> {
-    // A node holds many copies of few releases, and a spec costs more to write than all the rest of a copy.
+    // A node has many allocations of few releases, and encoding the spec is the most expensive part.
     let mut specs: BTreeMap<(&WorkloadKey, u64), Told> = BTreeMap::new();
     let mut desired = Vec::new();
     for a in allocs {
@@ -83,7 +83,7 @@ pub fn desired_for<'s>(state: &'s State, allocs: impl Iterator<Item = &'s Arc<Al
         let spec = match a.is_release_step().then(|| spec.release_step()) {
             Some(Some(step)) => Blob::of(&with_devices(a, &step)),
             Some(None) => continue,
-            // Each run has its own input, each copy its own devices.
+            // Each run has its own input, and each allocation its own devices.
             None if has_devices(a, spec) => spec_for(state, a, &with_devices(a, spec)),
             None if spec.kind == Kind::Job => spec_for(state, a, spec),
             None => blob.get_or_insert_with(|| Blob::of(&**spec)).clone(),

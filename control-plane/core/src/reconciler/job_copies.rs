@@ -1,5 +1,6 @@
-//! The copies of a job's runs: one in each slot that is not done. A copy that ended well never runs again; of two
-//! that run, because a node came back, the older goes on.
+//! Reconciles the allocations of job runs: one in each unfinished slot.
+//!
+//! An allocation that succeeded never runs again. If two are running because a node came back, the older one continues.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::jobs;
 use crate::scheduler::Ask;
 use crate::state::{Alloc, Command, DeploymentStep, JobRun, Placement, Release, RunPhase, State, Workload};
 
-/// Ended copies of a job whose records are kept, the newest.
+/// Number of a job's newest ended allocations whose records are kept.
 pub const JOB_ENDED_KEPT: usize = 20;
 
 impl<'a> Pass<'a> {
@@ -36,7 +37,7 @@ impl<'a> Pass<'a> {
                 None if deployment.phase == DeploymentPhase::RollingBack => {
                     self.outcome.plan.deployments.push(DeploymentStep::RolledBack { id });
                 }
-                // A job is deployed when its release may run; its runs are another matter.
+                // A job's deployment succeeds once its release may run, regardless of how the runs end.
                 None => self.outcome.plan.deployments.push(DeploymentStep::Succeed { id }),
             }
         }
@@ -60,9 +61,9 @@ impl<'a> Pass<'a> {
     fn run_slot(&mut self, workload: &Workload, run: &JobRun, release: &'a Release, slot: u32, room: &mut bool) {
         let copies: Vec<&Arc<Alloc>> = self.state.allocs_in(&run.job, slot).filter(|a| !a.has_ended()).collect();
         if self.state.allocs_in(&run.job, slot).any(|a| a.is_complete()) {
-            return; // about to be noted
+            return; // The completion is about to be recorded.
         }
-        // Not settled yet: what ended is noted first, what stops is waited for, so that no two work at once.
+        // Wait until ended allocations are recorded and stopping ones have stopped, so that two never run at once.
         let mut hold = copies.iter().any(|a| answers(self.state, a) && (!a.run || a.phase().is_terminal()));
         let mut kept = false;
         for copy in copies.iter().filter(|a| a.run && answers(self.state, a)) {
@@ -75,7 +76,7 @@ impl<'a> Pass<'a> {
             } else if kept {
                 self.stop(copy, Reason::Replaced { release: release.number });
             } else {
-                kept = true; // the oldest comes first
+                kept = true; // Allocations are ordered oldest first.
             }
         }
         if kept || hold || !*room {
@@ -115,7 +116,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// The slots of active runs without a copy, and why.
+/// Lists the unplaced slots of active runs, each with its reason.
 pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, most: usize) -> Vec<(u32, Reason)> {
     let active = state.live_runs(&workload.key).filter(|r| r.phase == RunPhase::Active);
     let empty = active.flat_map(|run| {

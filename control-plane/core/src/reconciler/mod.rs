@@ -1,17 +1,17 @@
-//! From the whole state to the next batch of changes. Level-triggered: called at any time, it gives what is
-//! still to do, and nothing when nothing is.
+//! The reconciler computes the next batch of changes from the whole state. It is level-triggered: any call returns the
+//! remaining work, or nothing if there is none.
 //!
-//! A workload has slots `0..copies`. Each owns at most one **current** copy (of the release that ran before, or any
-//! other) and one **next** copy (of the release that should run):
+//! A workload has one slot per replica, `0..copies`. Each slot owns at most one **current** allocation (of the previous
+//! or any other release) and one **next** allocation (of the target release):
 //!
 //! ```text
-//!   Empty ── place ──► Starting ── ready for min_ready ──► Settled (all other copies of the slot are stopped)
+//!   Empty ── place ──► Starting ── ready for min_ready ──► Settled (the slot's other allocations are stopped)
 //!   Old ── place next beside it ──► Starting
-//!   Old ── no room beside it, or its fixed port: stop it first ──► Empty
-//!   any ── its node is lost ──► Empty (the lost copy stays, until another one has settled)
+//!   Old ── no capacity beside it, or a fixed port: stop it first ──► Empty
+//!   any ── its node is lost ──► Empty (the lost allocation stays until another one has settled)
 //! ```
 //!
-//! At most `update.parallel` slots are between two states at a time.
+//! At most `update.parallel` slots are in transition at a time.
 
 mod aim;
 mod daemons;
@@ -47,41 +47,43 @@ use moves::Move;
 use rollout::Rollout;
 use slot::{Slot, Stage};
 
-/// Most placements in one batch; the rest follow in the next.
+/// Maximum number of placements in one batch. The rest follow in the next batch.
 pub const PLACEMENTS_MAX: usize = 500;
-/// Most changes of every kind in one batch.
+/// Maximum total number of changes in one batch.
 pub const CHANGES_MAX: usize = 2000;
-/// Ended copies whose records are kept for people, of each slot.
+/// Number of ended allocations kept per slot for users to inspect.
 pub const ENDED_KEPT: usize = 2;
-/// Pause before the second copy of a slot after one gave up on its node; doubles each time. The first follows at once.
+/// Delay before rescheduling a slot whose allocations keep failing. The first replacement is immediate, and the delay
+/// doubles after the second.
 const RETRY_DELAY: Span = Span::secs(1);
 const RETRY_DELAY_MAX: Span = Span::secs(60);
-/// A time in the state that lies further ahead than this comes from a leader whose clock was wrong.
+/// A stored timestamp further ahead than this comes from a leader whose clock was wrong.
 const AHEAD_MAX: Span = Span::secs(30);
 
-/// What to propose now, and when to look again if nothing else changes.
+/// The changes to propose now, and when to reconcile again if the state does not change.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Outcome {
     pub plan: Plan,
-    /// What else to propose, before the plan.
+    /// Other commands to propose before the plan.
     pub commands: Vec<Command>,
     pub wake_at: Option<Timestamp>,
-    /// What nodes should be asked for. Each is here again until [`Findings`] have it.
+    /// Prefetch requests for nodes. Each is repeated until [`LeaderObservations`] has its result.
     pub fetch: Vec<Fetch>,
 }
 
-/// Decides the next batch.
+/// Computes the next batch of changes.
 pub fn reconcile(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
     reconcile_with(state, &Findings::default(), now, new_id)
 }
 
-/// [`reconcile`] with what the leader knows beside the state.
+/// Like [`reconcile`], but also uses the leader's in-memory observations.
 pub fn reconcile_with(state: &State, findings: &Findings, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
     let restless = state.workloads.values().filter(|w| !rest::is_at_rest(state, w));
     reconcile_those(state, restless, findings, now, new_id, None)
 }
 
-/// [`reconcile_with`] for who looks again and again: `restless` is what the look before left, and `Default` before the first.
+/// Incremental form of [`reconcile_with`] for the leader's loop. `tracker` carries over from the previous pass and
+/// starts as `Default`.
 pub fn reconcile_next(
     restless: &mut Restless,
     state: &Arc<State>,
@@ -132,15 +134,15 @@ fn reconcile_those<'a>(
     pass.outcome
 }
 
-/// Those of higher priority first: they choose before the others do.
+/// Sorts workloads by descending priority, so that higher priorities are placed first.
 fn in_order<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Workload>>) -> Vec<&'a Arc<Workload>> {
     let priority = |w: &Workload| state.release(&w.key, w.release).map_or(0, |r| r.spec.placement.priority);
     let mut workloads: Vec<_> = workloads.map(|w| (std::cmp::Reverse(priority(w)), w)).collect();
-    workloads.sort_by_key(|(priority, _)| *priority); // stable: by key within
+    workloads.sort_by_key(|(priority, _)| *priority); // The sort is stable, so equal priorities stay in key order.
     workloads.into_iter().map(|(_, workload)| workload).collect()
 }
 
-/// [`reconcile`] of some workloads only. For those who want to know what would become of them.
+/// Like [`reconcile`], but only for the given workloads. Used for dry runs.
 pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
     let findings = Findings::default();
     let mut pass = Pass { state, findings: &findings, now, new_id, view: None, wide: false, outcome: Outcome::default() };
@@ -153,7 +155,7 @@ pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_i
     pass.outcome
 }
 
-/// Why a slot has no copy, computed when somebody asks. Unset when it has one or should have none.
+/// Computes on demand why a slot has no allocation. Returns `None` if it has one or should have none.
 pub fn unplaced(state: &State, workload: &Workload, index: u32, now: Timestamp) -> Option<Reason> {
     if workload.stopped || index >= workload.copies || state.allocs_in(&workload.key, index).any(|a| a.run) {
         return None;
@@ -175,7 +177,7 @@ pub fn unplaced(state: &State, workload: &Workload, index: u32, now: Timestamp) 
     Some(scheduler::why_nowhere(state, &workload.key, &release.spec, now).unwrap_or(Reason::Starting))
 }
 
-/// The slots of a workload without a copy and why, in their order, at most `most` of them.
+/// Lists up to `limit` unplaced slots of a workload in order, each with its reason.
 pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, most: usize) -> Vec<(u32, Reason)> {
     match state.release(&workload.key, workload.release).map(|r| r.spec.kind) {
         _ if workload.stopped => return vec![],
@@ -188,37 +190,40 @@ pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, most: 
     open.filter_map(|index| Some((index, unplaced(state, workload, index, now)?))).take(most).collect()
 }
 
-/// When a wait that began at `since` is over. The time of a clock that was wrong may be hours away; nobody waits for it.
+/// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
+/// now.
 pub(crate) fn over_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
     if since > now + AHEAD_MAX { now } else { since + wait }
 }
 
-/// When the slot may be given another copy.
+/// Returns the earliest time at which the slot may get another allocation.
 fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
     let doublings = failures.count.saturating_sub(2).min(16);
     let delay = if failures.count < 2 { Span(0) } else { Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0)) };
     over_at(failures.last_at, delay, now)
 }
 
-/// Whether the copy's node answers.
+/// Returns whether the allocation's node is up.
 pub(crate) fn answers(state: &State, alloc: &Alloc) -> bool {
     slot::answers(state, alloc)
 }
 
+/// Working state of one reconcile pass.
 struct Pass<'a> {
     state: &'a State,
     findings: &'a Findings,
     now: Timestamp,
     new_id: &'a mut dyn FnMut() -> AllocId,
-    /// Made when the first copy is placed: most passes place none.
+    /// Built at the first placement, because most passes place nothing.
     view: Option<View<'a>>,
-    /// More was looked at than the rows of the workload, and which nodes and routers there are.
+    /// The decision depended on more than the workload's own rows, the nodes and the routers, so it cannot be cached.
     wide: bool,
     outcome: Outcome,
 }
 
 impl<'a> Pass<'a> {
-    /// Some: there is nothing to do for the workload until then, unless its own rows, the nodes or the routers change.
+    /// Reconciles one workload. Returns `Some(until)` if nothing is to be done before `until`, unless the workload's
+    /// rows, the nodes or the routers change.
     fn look_at(&mut self, workload: &'a Workload) -> Option<Option<Timestamp>> {
         let (before, others) = (self.told(), self.outcome.wake_at.take());
         self.wide = false;
@@ -228,7 +233,7 @@ impl<'a> Pass<'a> {
         (!self.wide && self.told() == before).then_some(wake_at)
     }
 
-    /// The nodes with what runs there, and is about to.
+    /// Returns the scheduler's view of the nodes, including this pass's placements.
     fn view(&mut self) -> &mut View<'a> {
         self.wide = true;
         let (state, now) = (self.state, self.now);
@@ -237,7 +242,7 @@ impl<'a> Pass<'a> {
 
     fn any(&mut self, workload: &'a Workload) {
         if let Some(held) = self.state.held_deployment(workload) {
-            self.wide = true; // it waits for a build, or by the rules of its environment
+            self.wide = true; // The deployment depends on a build or on the environment's rules.
             let (step, again) = deployments::held::look(self.state, held, self.now);
             self.outcome.plan.deployments.extend(step);
             again.into_iter().for_each(|at| self.wake(at));
@@ -245,7 +250,7 @@ impl<'a> Pass<'a> {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final());
         if let Some(deployment) = newest.filter(|d| is_ahead(d.progress_at, self.now)) {
             let (id, ready) = (deployment.id, deployment.progress);
-            self.outcome.plan.deployments.push(DeploymentStep::Progress { id, ready }); // its deadline would never come
+            self.outcome.plan.deployments.push(DeploymentStep::Progress { id, ready }); // Reset the progress time, or the deadline would never be reached.
         }
         match self.state.release(&workload.key, workload.release).map(|r| (r, r.spec.kind)) {
             Some((release, Kind::Daemon)) => {
@@ -270,7 +275,7 @@ impl<'a> Pass<'a> {
         let deployment = newest.filter(|d| !d.phase.is_final());
         let begins = deployment.filter(|d| !d.prepared && d.phase.is_forward());
         let target = self.state.release(&workload.key, workload.release);
-        // Once its release command was placed it has begun.
+        // A deployment has started once its release command is placed.
         let (lacks, unfetchable) = match begins.zip(target).filter(|(d, _)| d.release_step.is_none()) {
             Some((deployment, release)) => self.look_ahead(workload, release, deployment),
             None => (None, false),
@@ -288,7 +293,7 @@ impl<'a> Pass<'a> {
             .collect();
         let told = self.outcome.plan.stop.len();
         for alloc in beyond.iter().filter(|a| a.run) {
-            self.stop(alloc, Reason::StopRequested); // scaled down
+            self.stop(alloc, Reason::StopRequested); // The workload was scaled down.
         }
         for (slot, _) in &slots {
             self.give_up_unknown(slot);
@@ -332,7 +337,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// What a deployment waits for before anything is touched, and whether that is in vain. Has nodes fetch what it runs from.
+    /// Runs the preflight checks and requests prefetches. Returns the unmet precondition, if any, and whether it has
+    /// failed for good.
     fn look_ahead(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
         self.wide = true;
         let Fetching { lacks, hopeless, ask } = fetching(self.state, deployment, release, self.findings);
@@ -346,7 +352,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Nothing of a deployment is touched for now, and it fails at its deadline.
+    /// Keeps a blocked deployment waiting, and fails it at its deadline.
     fn hold_back(&mut self, deployment: &Deployment, lacks: Reason, hopeless: bool) {
         let (id, deadline) = (deployment.id, deployment.deadline);
         match deployments::deadline_at(self.state, deployment) {
@@ -359,7 +365,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Starts the release command, and stops what nobody waits for any more.
+    /// Starts the release command, and stops release commands that no deployment waits for.
     fn release_step(&mut self, workload: &'a Workload, deployment: Option<&'a Deployment>, gate: &Gate) {
         let waited_for = deployment.filter(|d| d.phase.is_forward() && !d.prepared).and_then(|d| d.release_step);
         for alloc in self.state.allocs_in(&workload.key, RELEASE_SLOT).filter(|a| a.run && Some(a.id) != waited_for) {
@@ -378,7 +384,7 @@ impl<'a> Pass<'a> {
     fn stop_all(&mut self, workload: &Workload) {
         let mut left = false;
         for alloc in self.state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
-            // A node that does not answer cannot keep a workload from being removed; it stops the copy when it is back.
+            // An unreachable node does not block the removal. It stops the allocation when it returns.
             left |= slot::answers(self.state, alloc) || self.lives_on(alloc);
             if alloc.run {
                 self.stop(alloc, Reason::StopRequested);
@@ -389,16 +395,16 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// An exclusive copy on a silent node may run until its lease has ended. Forgotten before, it could run beside one of a workload
-    /// that takes the name.
+    /// Returns whether an exclusive allocation on an unreachable node may still hold its lease. If its record were
+    /// dropped earlier, it could run alongside a replica of a new workload with the same name.
     fn lives_on(&mut self, alloc: &Alloc) -> bool {
         let is_exclusive = self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.exclusive);
         let lives = is_exclusive && !self.findings.fenced.contains(&alloc.node);
-        self.wide |= lives; // what the leader finds out of silent nodes wakes nobody
+        self.wide |= lives; // Fencing a node does not change the state, so it would not invalidate the cache.
         lives
     }
 
-    /// Drops the records of copies that ended, but for the newest few of each slot.
+    /// Drops the records of ended allocations, except for the newest few of each slot.
     fn forget(&mut self, workload: &Workload) {
         let mut ended: BTreeMap<u32, Vec<AllocId>> = BTreeMap::new();
         for alloc in self.state.allocs_of(&workload.key).filter(|a| a.has_ended()) {
@@ -410,11 +416,11 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Drains, and rebalancing if it was asked to go on by itself.
+    /// Advances drains, and automatic rebalancing if it is enabled.
     fn nodes(&mut self) {
         let drain::Outcome { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
         self.outcome.plan.migrate.extend(migrate);
-        // Whatever else stops them meanwhile, these stop because of the drain: the first reason given is kept.
+        // The first reason given is kept, so put the drain's stops before all others.
         let (state, others) = (self.state, std::mem::take(&mut self.outcome.plan.stop));
         for (id, reason) in stop {
             if let Some(alloc) = state.allocs.get(&id) {
@@ -429,7 +435,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Stops what gives way to a copy of `workload`. False: nothing will.
+    /// Stops the allocations that `workload` preempts. Returns `false` if no capacity will be freed.
     fn displace(&mut self, room: Room, workload: &Workload) -> bool {
         let victims = match room {
             Room::None => return false,
@@ -452,7 +458,7 @@ impl<'a> Pass<'a> {
         place.len() + stop.len() + forget.len() + deployments.len() + remove.len() + adopt.len() + drain.len() + migrate.len()
     }
 
-    /// How much there is to propose and to ask for so far.
+    /// Counts the changes, commands and prefetch requests produced so far.
     fn told(&self) -> usize {
         self.changes() + self.outcome.commands.len() + self.outcome.fetch.len()
     }
@@ -461,7 +467,7 @@ impl<'a> Pass<'a> {
         self.outcome.wake_at = Some(self.outcome.wake_at.map_or(at, |before| before.min(at)));
     }
 
-    /// A copy that routers send requests to is stopped once they know better, or take too long to.
+    /// Stops an allocation. A routed one is stopped only after routers have acknowledged its removal or timed out.
     fn stop(&mut self, alloc: &Alloc, reason: Reason) {
         match alloc.draining_since {
             None if endpoints::is_routed(self.state, alloc, self.now) => self.outcome.plan.drain.push(alloc.id),

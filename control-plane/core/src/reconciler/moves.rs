@@ -1,4 +1,4 @@
-//! Moves the slots of one workload towards what they should hold.
+//! Moves the slots of one service toward their [`RolloutTarget`] by placing, updating and stopping allocations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,46 +17,49 @@ use crate::endpoints;
 use crate::scheduler::{self, Ask};
 use crate::state::{Alloc, Placement, Release, Workload};
 
-/// How often to look whether an exclusive copy on a silent node has ended for sure.
+/// Interval for checking whether an exclusive allocation on an unreachable node has been fenced.
 const FENCE_LOOK: Span = Span::millis(500);
 
+/// Working state for reconciling the slots of one service in one pass.
 pub(super) struct Move<'p, 'a> {
     pub pass: &'p mut Pass<'a>,
     pub workload: &'a Workload,
     pub aim: &'p Aim<'a>,
-    /// Until a placement finds none: later ones of the same spec would not either. Of the target, of the release before.
+    /// Whether capacity may remain for the target and for the previous release. Cleared when a placement fails, because
+    /// later placements of the same spec would fail too.
     pub room: [bool; 2],
-    /// Slots between two states.
+    /// Number of slots in transition.
     pub moving: u32,
-    /// Copies of the target placed in this look.
+    /// Replicas of the target placed in this pass.
     pub placed: u32,
-    /// How much of the plan's stops was looked at for what is `gone`; at first that of workloads before this one.
+    /// Number of the plan's stops already scanned for `stopped`. Starts at the number added by earlier workloads.
     pub told: usize,
-    /// Copies that this look tells to stop. More than one rule may tell a copy.
+    /// Allocations that this pass stops. This is a set because several rules may stop the same allocation.
     pub gone: BTreeSet<AllocId>,
-    /// Copies that should run on nodes that answer, and those placed in this look.
+    /// Allocations that should run on reachable nodes, plus those placed in this pass.
     pub running: u32,
-    /// Slots in which none does, but for those filled in this look. Their places are kept for them.
+    /// Slots with no such allocation, except those filled in this pass. Their share of the replica limit is reserved.
     pub bare: u32,
-    /// The first to go last.
+    /// Surplus allocations, ordered so that the last one is stopped first.
     pub doubles: Vec<Double>,
-    /// Slots in which nobody serves, and those that just lost who did.
+    /// Slots with no serving replica, including those whose serving replica was just stopped.
     pub missing: u32,
 }
 
-/// A copy beside another one of its slot.
+/// An allocation that shares its slot with another one.
 pub(super) struct Double {
     alloc: Arc<Alloc>,
-    /// The other one has to leave its node, and waits for it: while an update is held up, one of its own release.
+    /// This allocation replaces the other one, which is waiting to migrate. While an update is held, both must be of
+    /// the same release.
     succeeds: bool,
 }
 
 impl Move<'_, '_> {
-    /// Copies of the target that were placed.
+    /// Reconciles all slots. Returns the number of target replicas placed.
     pub fn slots(mut self, slots: &[(Slot, Stage)], beyond: &[Arc<Alloc>]) -> u32 {
         let halted = self.aim.update && slots.iter().any(|(slot, _)| slot.next.iter().any(|a| is_unwell(a)));
         let starting = slots.iter().filter(|(_, stage)| matches!(stage, Stage::Starting { .. })).count() as u32;
-        // Copies of a release that is not the only one are unproven until they have settled.
+        // During an update, new replicas count as in transition until they have settled.
         self.moving = if self.aim.update { starting } else { 0 };
         let all = slots.iter().flat_map(|(slot, _)| slot.should_run()).chain(beyond);
         self.running = all.filter(|a| a.run && answers(self.pass.state, a)).count() as u32;
@@ -65,7 +68,7 @@ impl Move<'_, '_> {
         if self.running + self.bare >= self.aim.most {
             self.doubles = self.doubles(slots);
         }
-        // A copy of the release before would become one of the target without a new start.
+        // Whether a replica of the previous release could be updated in place.
         let alike = self.aim.before.is_some_and(|before| may_adopt(self.pass.state, before, self.aim.target));
         let mut old: Vec<(bool, &Slot)> = Vec::new();
         for (slot, stage) in slots {
@@ -95,19 +98,21 @@ impl Move<'_, '_> {
                     }
                 }
                 Stage::Empty { .. } => {
-                    // What was to stop first still runs until routers know.
+                    // An allocation that must stop first keeps running until routers acknowledge its removal.
                     if slot.draining.iter().any(|a| answers(self.pass.state, a)) {
                         self.moving += 1;
                         continue;
                     }
-                    // No more than `parallel` are unproven at once; beyond that what is missing is made up by the old release.
+                    // At most `parallel` new replicas are unproven at once. Further gaps are filled with the previous
+                    // release.
                     let unproven = self.aim.update && !alike && (halted || self.moving >= self.aim.budget.parallel);
                     if unproven {
                         self.place_before(slot);
                         continue;
                     }
                     let placed = self.place(slot);
-                    // A slot that waits for room holds up an update, which cannot succeed without it, but not the way back.
+                    // A slot that waits for capacity blocks an update, which cannot succeed without it, but does not
+                    // block a rollback.
                     self.moving += u32::from(placed || !self.aim.going_back);
                 }
                 Stage::Old { serving } => {
@@ -124,29 +129,29 @@ impl Move<'_, '_> {
         self.placed
     }
 
-    /// Old copies, one after the other, as far as the budget goes.
+    /// Replaces old replicas one by one, as far as the budget allows.
     fn exchange(&mut self, mut old: Vec<(bool, &Slot)>, slots: &[(Slot, Stage)], beyond: &[Arc<Alloc>]) {
-        // Old copies that do not serve anyway move first; then in the order of the slots.
+        // Replicas that are not serving go first, then the rest in slot order.
         old.sort_by_key(|(serving, slot)| (*serving, slot.index));
         let budget = self.aim.budget;
         let mut room_to_come = self.room_to_come(slots, beyond);
         let mut extra = self.draining(slots, beyond);
         for (slot, _) in slots.iter().filter(|(_, stage)| !matches!(stage, Stage::Settled { .. })) {
-            // Just told to stop; what routers send requests to goes on for a moment.
+            // These were just asked to stop. Routed ones keep running for a moment.
             let surplus = self.surplus(&slot.current);
             let gone = surplus.iter().filter(|a| !endpoints::is_routed(self.pass.state, a, self.pass.now)).count() as u32;
             let beside = slot.extra(self.pass.state).saturating_sub(gone);
-            // A copy and its successor are as many as a move takes. With a node back there may be more, until the slot has settled.
+            // A replacement needs two allocations. After a node returns, a slot may have more until it settles.
             room_to_come |= !surplus.is_empty() || beside > 1;
             extra += beside;
         }
-        // Where one finds no place beside the old copies, later ones would not either.
+        // If one replica does not fit beside the old ones, later ones will not either.
         let mut has_room = true;
         for (serving, slot) in old {
             if self.pass.is_full() {
                 return self.pass.wake(self.pass.now);
             }
-            // Going back, a copy that does not serve is nothing to be careful with.
+            // During a rollback, a replica that is not serving can be replaced outside the budget.
             let careful = serving || !self.aim.going_back;
             if self.moving >= budget.parallel && careful {
                 break;
@@ -164,21 +169,22 @@ impl Move<'_, '_> {
             has_room &= !tries;
             let allowed = match budget.unavailable {
                 _ if !careful => true,
-                // Said: what serves may be missing so often, whatever the room.
+                // With an explicit limit, that many serving replicas may be unavailable, regardless of capacity.
                 Some(most) => !serving || self.missing < most,
-                // Not said: `parallel` at a time; one at a time where so many are missing already, so that it ends at all.
+                // Without one, replace `parallel` at a time, or one at a time if that many are already unavailable, so
+                // that the rollout can finish.
                 None => !room_to_come && (!serving || self.missing < budget.parallel || self.moving == 0),
             };
             if allowed && self.stop_first(slot, !careful || budget.unavailable.is_some()) {
                 self.missing += u32::from(serving);
                 self.moving += 1;
             } else if tries && !room_to_come && (budget.unavailable == Some(0) || !self.makes_room(slot)) {
-                self.place(slot); // others give way, but not for what its own old copy makes room for when it is its turn
+                self.place(slot); // Preempt other workloads, unless stopping the slot's own old replica will free enough capacity.
             }
         }
     }
 
-    /// Copies that run on until routers know that they get no more requests: beyond the wanted number like others.
+    /// Counts allocations that keep running until routers acknowledge their removal. They count toward the surge.
     fn draining(&self, slots: &[(Slot, Stage)], beyond: &[Arc<Alloc>]) -> u32 {
         let (state, now) = (self.pass.state, self.pass.now);
         let drains = slots.iter().flat_map(|(slot, _)| &slot.draining).filter(|a| answers(state, a)).count();
@@ -193,7 +199,7 @@ impl Move<'_, '_> {
         (drains + next.sum::<usize>() + beyond) as u32
     }
 
-    /// What is broken is told to stop, and what gets no more requests is stopped.
+    /// Stops the slot's failed and draining allocations.
     fn tidy(&mut self, slot: &Slot) {
         for alloc in &slot.broken {
             let reason = alloc.status.as_ref().and_then(|s| s.reason.clone()).unwrap_or(Reason::StopRequested);
@@ -204,18 +210,18 @@ impl Move<'_, '_> {
         }
     }
 
-    /// While both releases are kept: each side of the slot is made up by its own.
+    /// Reconciles a slot while both releases are kept. Each release replaces its own missing replica.
     fn keep(&mut self, slot: &Slot, stage: &Stage) {
         let (state, aim) = (self.pass.state, self.aim);
         if let Stage::Starting { counts_at: Some(at) } = stage {
             self.pass.wake(*at);
         }
-        // A copy of the target that is to move is among `current`; it is of neither side.
+        // A migrating replica of the target is in `current`, but belongs to neither side.
         let (moved, before): (Vec<_>, Vec<_>) = slot.current.iter().cloned().partition(|a| a.release == aim.target.number);
         let here = |list: &[Arc<Alloc>]| list.iter().any(|a| answers(state, a));
         let unproven = aim.drop_unproven && here(&before);
-        // What has to leave its node does, held up or not: one of its own release follows, or where that failed, or none may be
-        // beside, one of the release before.
+        // A migration proceeds even while the update is held. The replacement has the same release, or the previous
+        // release if the target failed or no surge is allowed.
         let stands_in = aim.before.is_some() && slot.index < aim.before_slots;
         let may_go = match (aim.budget.surge, aim.drop_unproven) {
             (0, _) => stands_in,
@@ -224,7 +230,7 @@ impl Move<'_, '_> {
         };
         let goes = may_go && here(&moved) && !aim.shut;
         if slot.index >= aim.target_slots || unproven {
-            // Who serves the slot alone stays until one of the release before does.
+            // A slot's only serving replica stays until one of the previous release is serving.
             let alone = slot.index < self.workload.copies && !before.iter().any(|a| a.is_ready() && answers(state, a));
             for alloc in slot.next.iter().chain(&moved).filter(|a| !(alone && a.is_ready())) {
                 self.stop_replaced(alloc);
@@ -237,7 +243,8 @@ impl Move<'_, '_> {
                     }
                 }
                 Stage::Starting { .. } => {}
-                // Held up or not, what was lost is replaced: by the release before, or where there is none by its own.
+                // A lost replica is replaced even while the update is held: with the previous release, or with the
+                // target if there is none.
                 Stage::Empty { lost: true } if (aim.before.is_none() || slot.index >= aim.before_slots) && !aim.shut => {
                     self.place(slot);
                 }
@@ -246,7 +253,7 @@ impl Move<'_, '_> {
             }
         }
         if slot.index >= aim.before_slots {
-            // What a deployment that was cut short has left there serves on until the target has the slot.
+            // A replica left by an interrupted deployment keeps serving until the target has settled in the slot.
             if slot.index >= self.workload.copies || matches!(stage, Stage::Settled { .. }) {
                 for alloc in &before {
                     self.pass.stop(alloc, Reason::StopRequested);
@@ -272,8 +279,8 @@ impl Move<'_, '_> {
         }
     }
 
-    /// Where no copy may be there beyond the wanted number, those of a slot that are to move to another node stop first: once there
-    /// is a place to move to, and as many serve as must. False: there are none.
+    /// Handles migration when no surge is allowed: the migrating replicas stop first, once there is a node to move to
+    /// and enough replicas are serving. Returns `false` if there are none to handle.
     fn leaves_first(&mut self, slot: &Slot, leaving: &[Arc<Alloc>], release: Option<&Arc<Release>>) -> bool {
         let state = self.pass.state;
         let Some(release) = release.filter(|_| self.aim.budget.surge == 0) else { return false };
@@ -283,7 +290,7 @@ impl Move<'_, '_> {
         }
         let ask = Ask { key: &self.workload.key, spec: &release.spec, alloc: AllocId(Uuid::nil()), troubled: &[] };
         if !self.pass.view().could_place(ask) {
-            return true; // it stays for as long as there is nowhere to go
+            return true; // The replica stays until there is a node to move to.
         }
         let serves = here.iter().any(|a| a.is_ready());
         if serves && self.aim.budget.unavailable.is_some_and(|most| self.missing >= most) {
@@ -296,7 +303,8 @@ impl Move<'_, '_> {
         true
     }
 
-    /// Another copy has the slot. One of the same release that is only cut off may have it again.
+    /// Stops an allocation after another has settled in its slot. A disconnected one of the same release is kept,
+    /// because it may take the slot back.
     fn stop_settled(&mut self, alloc: &Alloc) {
         if alloc.release != self.aim.target.number || !is_unknown(self.pass.state, alloc) {
             self.stop_replaced(alloc);
@@ -307,9 +315,11 @@ impl Move<'_, '_> {
         self.pass.stop(alloc, Reason::Replaced { release: self.aim.target.number });
     }
 
-    /// A slot owns one old copy; it has more when a node came back with one that had been replaced, or a canary was there that
-    /// a newer release took over from. They would hold the room that other slots wait for, while the slot itself waits for its
-    /// turn. What proved itself stays.
+    /// Returns all of a slot's reachable old allocations except the best one, preferring a ready one of the proven
+    /// release.
+    ///
+    /// A slot has several after a node returns with a replaced allocation, or after a newer release supersedes a
+    /// canary. The extra ones would hold capacity that other slots need while this slot waits for its turn.
     fn surplus<'s>(&self, old: &'s [Arc<Alloc>]) -> Vec<&'s Arc<Alloc>> {
         let mut answering: Vec<_> = old.iter().filter(|a| answers(self.pass.state, a)).collect();
         let proven = if self.aim.going_back { Some(self.aim.target) } else { self.aim.before }.map(|release| release.number);
@@ -318,14 +328,15 @@ impl Move<'_, '_> {
         answering
     }
 
-    /// What gives way when there are too many. Nothing while a copy is on its way out: its place is free soon.
+    /// Lists the allocations to stop when too many are running. The list is empty while one is draining, because that
+    /// will soon make room.
     fn doubles(&self, slots: &[(Slot, Stage)]) -> Vec<Double> {
         if slots.iter().any(|(slot, _)| !slot.draining.is_empty()) {
             return vec![];
         }
         let beside = slots.iter().flat_map(|(slot, stage)| {
             let all = slot.next.iter().chain(&slot.current).cloned();
-            // While both releases are kept, each has a copy of its own there.
+            // While both releases are kept, each has its own replica in the slot.
             let (own, others): (Vec<_>, Vec<_>) = all.partition(|a| !self.aim.beside || a.release == self.aim.target.number);
             let mut beside: Vec<_> = match stage {
                 Stage::Settled { keep } if !self.aim.drop_unproven => {
@@ -351,10 +362,10 @@ impl Move<'_, '_> {
         }
     }
 
-    /// The copy of the slot goes on under the target, where it need not start anew for it.
+    /// Updates the slot's allocation to the target in place, if that needs no restart.
     fn adopt(&mut self, slot: &Slot) -> bool {
         let (state, target) = (self.pass.state, self.aim.target);
-        self.pass.wide = true; // whether it fits depends on who else is on its node
+        self.pass.wide = true; // Whether it fits depends on the other allocations on its node.
         let may = |a: &&Arc<Alloc>| {
             let release = state.release(&a.key, a.release).filter(|r| may_adopt(state, r, target));
             answers(state, a) && release.is_some_and(|r| scheduler::fits_resized(state, a, &r.spec, &target.spec))
@@ -364,7 +375,8 @@ impl Move<'_, '_> {
         true
     }
 
-    /// Copies of the workload are about to end: their room is worth waiting for before a copy that serves is stopped.
+    /// Returns whether some of the workload's allocations are about to end. Waiting for their capacity is better than
+    /// stopping a serving replica.
     fn room_to_come(&self, slots: &[(Slot, Stage)], beyond: &[Arc<Alloc>]) -> bool {
         let leaving = slots.iter().flat_map(|(slot, stage)| {
             let replaced = match stage {
@@ -376,10 +388,10 @@ impl Move<'_, '_> {
         leaving.chain(beyond).any(|a| answers(self.pass.state, a))
     }
 
-    /// False while a slot whose copies gave up on their nodes pauses.
+    /// Returns `false` while the slot is in backoff after failed allocations.
     fn may_place(&mut self, slot: &Slot, release: &Release) -> bool {
         if !slot.broken.is_empty() {
-            return false; // first told to stop, so that what it could not have is known; then another
+            return false; // Stop the failed allocation first, so that its failure is recorded before the next placement.
         }
         let failures = self.pass.state.failures.get(&(self.workload.key.clone(), slot.index));
         let now = self.pass.now;
@@ -390,28 +402,29 @@ impl Move<'_, '_> {
         at <= self.pass.now
     }
 
-    /// A copy of the target. False: there is no room now, or it is too soon. It stays a wish; whoever asks is told why by
-    /// [`super::unplaced`].
+    /// Places a replica of the target. Returns `false` if there is no capacity or the slot is in backoff. The slot then
+    /// stays unplaced, and [`super::unplaced_reason`] explains why.
     fn place(&mut self, slot: &Slot) -> bool {
         let placed = self.place_one(slot, self.aim.target, 0, true);
         self.placed += u32::from(placed);
         placed
     }
 
-    /// A copy of the release before, which is still wanted.
+    /// Places a replica of the previous release, which is still needed.
     fn place_before(&mut self, slot: &Slot) {
         if let Some(before) = self.aim.before {
             self.place_one(slot, before, 1, true);
         }
     }
 
-    /// `displaces`: what is less important makes room if there is none.
+    /// Places one replica of `release`. If `may_preempt` is set, lower-priority allocations are preempted when no node
+    /// has capacity.
     fn place_one(&mut self, slot: &Slot, release: &Arc<Release>, side: usize, displaces: bool) -> bool {
         if !self.room[side] || !self.may_place(slot, release) {
             return false;
         }
         if release.spec.placement.exclusive && self.may_still_run(slot) {
-            // What the leader finds out of silent nodes wakes nobody.
+            // Fencing a node does not change the state, so poll for it.
             self.pass.wake(self.pass.now + FENCE_LOOK);
             self.pass.wide = true;
             return false;
@@ -438,8 +451,8 @@ impl Move<'_, '_> {
         true
     }
 
-    /// Whether one more may run, in this slot. Where a slot has no copy at all, or only some that have to leave their nodes while an
-    /// update is held up, a copy that is beside another one makes its place free.
+    /// Returns whether the replica limit allows one more allocation in this slot. A duplicate is stopped to make way if
+    /// the slot is vacant, or if it has only migrating replicas while an update is held.
     fn has_place(&mut self, slot: &Slot, release: &Release) -> bool {
         let bare = self.is_bare(slot);
         let kept = if bare { 0 } else { self.bare };
@@ -447,7 +460,7 @@ impl Move<'_, '_> {
             return true;
         }
         if !bare {
-            // What serves and may stay does not give way to a copy that only moves.
+            // A serving replica that may stay is not stopped just for a migration.
             let gives_way = |double: &Double| !double.succeeds && (double.alloc.migrate || !double.alloc.is_ready());
             let ask = Ask { key: &self.workload.key, spec: &release.spec, alloc: AllocId(Uuid::nil()), troubled: &[] };
             if !self.follows(slot, release) || !self.doubles.last().is_some_and(gives_way) || !self.pass.view().could_place(ask) {
@@ -459,8 +472,8 @@ impl Move<'_, '_> {
         !self.are_enough(kept)
     }
 
-    /// Whether a copy of the release would follow those that have to leave their nodes while an update is held up: all there are of it
-    /// in the slot or, where there are none, all of any.
+    /// Returns whether a replica of `release` would replace migrating ones while an update is held. All of the slot's
+    /// replicas of that release must be migrating or, if it has none, all of its replicas.
     fn follows(&self, slot: &Slot, release: &Release) -> bool {
         let here: Vec<_> = slot.should_run().filter(|a| answers(self.pass.state, a)).collect();
         let has_own = here.iter().any(|a| a.release == release.number);
@@ -468,14 +481,14 @@ impl Move<'_, '_> {
         self.aim.hold && leaves && !here.is_empty()
     }
 
-    /// Nothing of it runs on a node that answers, nor was just placed.
+    /// Returns whether the slot has no allocation on a reachable node and none was just placed.
     fn is_bare(&self, slot: &Slot) -> bool {
         let fills = |placed: &Placement| placed.index == slot.index && placed.key == self.workload.key;
         !self.pass.outcome.plan.place.last().is_some_and(fills) && !slot.should_run().any(|a| answers(self.pass.state, a))
     }
 
-    /// As many run as may at once, with so many places kept. What is told to stop makes its place free, unless routers have to know of
-    /// it first.
+    /// Returns whether the replica limit is reached, counting `reserved` places as used. A stopped allocation frees its
+    /// place, unless it must first wait for routers.
     fn are_enough(&mut self, kept: u32) -> bool {
         let running = self.running + kept;
         if running < self.aim.most {
@@ -489,7 +502,7 @@ impl Move<'_, '_> {
         running >= self.aim.most + self.gone.len() as u32
     }
 
-    /// Whether a copy of the slot may be alive somewhere.
+    /// Returns whether an allocation of the slot may still be running on any node.
     fn may_still_run(&self, slot: &Slot) -> bool {
         let state = self.pass.state;
         let is_fenced = |a: &Alloc| {
@@ -499,7 +512,8 @@ impl Move<'_, '_> {
         state.allocs_in(&self.workload.key, slot.index).any(|a| !a.has_ended() && !is_fenced(a))
     }
 
-    /// Nodes where a copy of the slot gave up since one was ready, and those it is to move away from.
+    /// Returns the nodes to avoid: those where the slot has failed since it was last ready, and those it is migrating
+    /// from.
     fn troubled(&self, slot: &Slot, release: &Release) -> Vec<NodeId> {
         let (state, key) = (self.pass.state, &self.workload.key);
         let mut nodes: Vec<NodeId> = slot.current.iter().filter(|a| a.migrate).map(|a| a.node).collect();
@@ -508,7 +522,7 @@ impl Move<'_, '_> {
         nodes
     }
 
-    /// Whether the next copy would have room once the old one has stopped.
+    /// Returns whether the new replica would fit once the old one has stopped.
     fn makes_room(&mut self, slot: &Slot) -> bool {
         let (state, release) = (self.pass.state, self.aim.target);
         let view = self.pass.view();
@@ -518,7 +532,8 @@ impl Move<'_, '_> {
         })
     }
 
-    /// Makes room for the next copy by stopping the old one, where that would do, or anyway.
+    /// Stops the slot's old replica if that frees enough capacity for the new one. With `force`, it is enough that the
+    /// new one fits on any node.
     fn stop_first(&mut self, slot: &Slot, anyway: bool) -> bool {
         let ask = Ask { key: &self.workload.key, spec: &self.aim.target.spec, alloc: AllocId(Uuid::nil()), troubled: &[] };
         let stops = self.makes_room(slot) || anyway && self.pass.view().could_place(ask);
@@ -531,7 +546,7 @@ impl Move<'_, '_> {
     }
 }
 
-/// A new copy that was started again and is not ready: nothing more is risked on its release until it is.
+/// Returns whether a new replica has restarted and is not ready. The rollout halts until it is ready.
 fn is_unwell(alloc: &Alloc) -> bool {
     !alloc.is_ready() && alloc.status.as_ref().is_some_and(|s| s.restarts > 0 || s.phase == Phase::Backoff)
 }

@@ -1,4 +1,4 @@
-//! Tells quickly that nothing is to be done for a service: most services, most of the time.
+//! Fast path that skips services in steady state, which most services are most of the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,22 +9,23 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use crate::changes::{self, Changed};
 use crate::state::{State, Workload};
 
-/// Who waits is looked at again after this, whatever they wait for: what else matters to them than [`Restless`] knows of costs time,
-/// never correctness.
+/// An idle workload is checked again after this long, whatever it waits for. A dependency that [`WorkloadTracker`] does
+/// not track can therefore only cause a delay, never a wrong result.
 const WAIT_MAX: Span = Span::secs(1);
 
-/// The workloads there may be something to do for, kept from look to look: a look costs what changed since the one before
-/// it, and not what there is.
+/// Tracks across passes which workloads may need work, so that a pass costs time in proportion to the changes and not
+/// to the size of the state.
 #[derive(Debug, Clone, Default)]
 pub struct Restless {
     keys: BTreeSet<WorkloadKey>,
-    /// Those of them for which a look found nothing to do, until their own rows, the nodes or the routers change.
+    /// Tracked workloads for which a pass found nothing to do. They are skipped until their rows, the nodes or the
+    /// routers change.
     waiting: BTreeMap<WorkloadKey, Wait>,
-    /// The one that is being looked at.
+    /// The workload being reconciled.
     at: Option<WorkloadKey>,
-    /// Those whose looks were [blamed](Restless::blame).
+    /// Workloads whose reconciliation [panicked](WorkloadTracker::quarantine_current).
     faulty: BTreeSet<WorkloadKey>,
-    /// So was the look at the nodes.
+    /// Reconciling the nodes panicked.
     pub(super) nodes_faulty: bool,
     seen: Option<Arc<State>>,
 }
@@ -32,12 +33,12 @@ pub struct Restless {
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     since: Timestamp,
-    /// What they wait for.
+    /// The time that the workload waits for.
     wake_at: Option<Timestamp>,
 }
 
 impl Restless {
-    /// Those of `state` to look at now, by key.
+    /// Returns the workloads to reconcile now, in key order.
     pub(crate) fn look<'a>(&mut self, state: &'a Arc<State>, now: Timestamp) -> Vec<&'a Arc<Workload>> {
         let changed: Vec<WorkloadKey> = match self.seen.replace(state.clone()) {
             None => state.workloads.keys().cloned().collect(),
@@ -54,7 +55,7 @@ impl Restless {
                 changes::between(&before, state).into_iter().filter_map(workload).collect()
             }
         };
-        // Of what `is_at_rest` looks at, this tells every change.
+        // The diff covers everything that `is_steady` depends on.
         for key in changed {
             self.waiting.remove(&key);
             self.faulty.remove(&key);
@@ -74,15 +75,16 @@ impl Restless {
         self.at = Some(key.clone());
     }
 
-    /// `waits`: the look came to nothing, until then if that is set.
+    /// Ends the current workload. `waits` is `Some` if there was nothing to do, and holds the time to check again, if
+    /// any.
     pub(super) fn ended(&mut self, waits: Option<Option<Timestamp>>, now: Timestamp) {
         if let Some((key, wake_at)) = self.at.take().zip(waits) {
             self.waiting.insert(key, Wait { since: now, wake_at });
         }
     }
 
-    /// After a look that panicked: who it was about, none for the nodes. They are left alone until something about them changes, so that
-    /// a fault of ours in the decisions about one workload does not keep all others from being seen to.
+    /// Quarantines the workload whose reconciliation panicked and returns it, or `None` if the panic concerned the
+    /// nodes. It is skipped until it changes, so that a bug triggered by one workload does not block all others.
     pub fn blame(&mut self) -> Option<WorkloadKey> {
         let key = self.at.take();
         self.faulty.extend(key.clone());
@@ -90,7 +92,7 @@ impl Restless {
         key
     }
 
-    /// When the first of those that wait has something to do.
+    /// Returns the earliest time at which a waiting workload needs attention.
     pub(super) fn wake_at(&self) -> Option<Timestamp> {
         self.waiting.values().filter_map(|wait| wait.wake_at).min()
     }
@@ -101,15 +103,16 @@ impl Restless {
     }
 }
 
-/// True: it is a service, every slot holds one copy of the release on a node that answers, nothing is on its way, and
-/// no record is to be dropped. False says nothing. One pass over the copies, which come by slot and age; nothing is
-/// allocated.
+/// Returns `true` if the workload is a service in steady state: each slot has one allocation of the current release on
+/// a reachable node, nothing is in transition, and no record needs pruning. `false` is inconclusive.
+///
+/// Makes one pass over the allocations, which are ordered by slot and age, and allocates no memory.
 pub(super) fn is_at_rest(state: &State, workload: &Workload) -> bool {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     if workload.held.is_some() || workload.stopped || workload.removing || newest.is_some_and(|d| !d.phase.is_final()) {
         return false;
     }
-    // The runs of a job have their own times, and a daemon follows the nodes.
+    // Jobs depend on time, and daemons depend on the nodes.
     if state.release(&workload.key, workload.release).is_none_or(|r| r.spec.kind != Kind::Service) {
         return false;
     }

@@ -1,4 +1,4 @@
-//! What the slots of a workload say about its deployment.
+//! Summarizes a service's slots as input for the next step of its deployment.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ pub(super) struct Rollout<'a> {
     pub workload: &'a Workload,
     pub deployment: &'a Deployment,
     pub aim: &'a Aim<'a>,
-    /// Each with its stage.
+    /// The slots, each with its stage.
     pub slots: &'a [(Slot, Stage)],
-    /// Copies beyond the last slot.
+    /// Allocations beyond the last slot.
     pub beyond: &'a [Arc<Alloc>],
-    /// Placed in this look.
+    /// Replicas placed in this pass.
     pub placed: u32,
     pub lacks: Option<Reason>,
-    /// A node cannot get what it runs from.
+    /// A node cannot fetch the image or artifact.
     pub unfetchable: bool,
     pub gate: &'a Gate,
     pub now: Timestamp,
@@ -65,24 +65,24 @@ impl Rollout<'_> {
         deployments::judge(self.deployment, &spec.map(|spec| spec.update.clone()).unwrap_or_default(), &survey, self.now)
     }
 
-    /// What waits to leave its node is no less of the release, once it has proved itself.
+    /// Returns the slot's healthy replica that is waiting to migrate. It still counts for the release.
     fn leaving<'s>(&self, slot: &'s Slot) -> Option<&'s Arc<Alloc>> {
         let (alloc, at) = slot.leaving(self.state, self.aim.target, self.now)?;
         (self.now >= at).then_some(alloc)
     }
 
-    /// When the next of these has.
+    /// Returns when the next migrating replica will have been ready for long enough.
     pub fn counts_at(&self) -> Option<Timestamp> {
         let at = |(slot, _): &(Slot, Stage)| Some(slot.leaving(self.state, self.aim.target, self.now)?.1);
         self.wanted().filter_map(at).filter(|at| *at > self.now).min()
     }
 
-    /// The slots that should hold a copy of the release at this step.
+    /// Returns the slots that should hold a replica of the release at this step.
     fn wanted(&self) -> impl Iterator<Item = &(Slot, Stage)> {
         self.slots.iter().filter(|(slot, _)| slot.index < self.aim.target_slots)
     }
 
-    /// A copy that should not be there is not even told to stop.
+    /// Returns whether a replica that should be gone has not been asked to stop yet.
     fn others_run(&self) -> bool {
         let kept = |stage: &Stage, alloc: &Alloc| matches!(stage, Stage::Settled { keep } if keep.id == alloc.id);
         let target = self.aim.target.number;
@@ -96,8 +96,8 @@ impl Rollout<'_> {
             })
     }
 
-    /// A release command counts as well: what was called off changes nothing any more once its deployment is over. What is on nodes
-    /// that do not answer is not waited for.
+    /// Returns whether an allocation is still stopping. Release commands count too, so that a cancelled one changes
+    /// nothing after its deployment has ended. Allocations on unreachable nodes are not awaited.
     fn others_stop(&self) -> bool {
         let stopping = self.slots.iter().flat_map(|(slot, _)| &slot.stopping);
         let commands = self.state.allocs_in(&self.workload.key, RELEASE_SLOT).filter(|a| !a.phase().is_terminal());
@@ -106,29 +106,29 @@ impl Rollout<'_> {
 
     fn unwell(&self) -> bool {
         let here = |slot: &Slot| !slot.broken.is_empty() || slot.next.iter().any(|a| answers(self.state, a));
-        // One that leaves its node serves until what follows it does.
+        // A migrating replica serves until its replacement does.
         let target = self.aim.target.number;
         let moves = |slot: &Slot| slot.current.iter().any(|a| a.release == target && a.is_ready() && answers(self.state, a));
         self.wanted().any(|(slot, stage)| !matches!(stage, Stage::Settled { .. }) && here(slot) && !moves(slot))
     }
 
     fn hopeless(&self) -> bool {
-        // Going back is tried for as long as it may take.
+        // A rollback keeps trying until its deadline.
         self.deployment.phase != DeploymentPhase::RollingBack && self.wanted().any(|(slot, _)| self.gave_up(slot))
     }
 
-    /// Its copies fail again and again, or can't be given their new limits.
+    /// Returns whether the slot's replicas fail repeatedly or cannot be given their new limits.
     fn gave_up(&self, slot: &Slot) -> bool {
         let most = match self.deployment.strategy {
-            // What gets a share of the traffic to be judged by has to stay up.
+            // A replica that receives traffic for analysis must not restart at all.
             Strategy::Canary | Strategy::BlueGreen if self.deployment.phase > DeploymentPhase::Health && self.deployment.keeps_old() => 1,
             _ => RESTARTS_MAX,
         };
-        // While it starts once more, nothing tells why it ended before.
+        // During a restart, the status does not show why the previous run ended.
         let starts = |s: &AllocStatus| s.phase == Phase::Starting || s.reason == Some(Reason::Starting);
         let in_trouble = |s: &AllocStatus| !s.ready && s.restarts >= most && !starts(s);
         let crashes = |a: &Arc<Alloc>| a.created_at >= self.deployment.created_at && a.status.as_deref().is_some_and(in_trouble);
-        // Its agent tried: it uses more than the new limits leave it, say.
+        // The agent could not apply the new limits, for example because the replica already uses more.
         let unfit = |a: &Arc<Alloc>| {
             let refused = matches!(a.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::LimitNotEnforceable { .. }));
             refused && a.awaits_limits(&self.aim.target.spec)
@@ -136,7 +136,8 @@ impl Rollout<'_> {
         slot.next.iter().any(|a| crashes(a) || unfit(a)) || deployments::failed_too_often(self.state, self.deployment, slot.index)
     }
 
-    /// The slot that says most about the failure: one that gave up, else one in trouble rather than one that merely waits.
+    /// Picks the slot that best explains the failure: one with an actual error over one that only waits, and one that
+    /// has failed for good over others.
     fn worst(&self) -> Trouble {
         if let Some(lacks) = self.lacks.clone().filter(|_| !self.deployment.prepared) {
             return Trouble { copy: None, last: Some(lacks) };
@@ -151,7 +152,7 @@ impl Rollout<'_> {
             };
             found.push((self.gave_up(slot), Trouble { copy: Some(name), last: reason }));
         }
-        // Of equals the first, which is the lowest slot.
+        // Ties go to the lowest slot.
         let worst = found.into_iter().min_by_key(|(gave_up, trouble)| (trouble.last.as_ref().is_none_or(Reason::is_calm), !gave_up));
         worst.map(|(_, trouble)| trouble).unwrap_or_default()
     }
@@ -161,7 +162,7 @@ impl Rollout<'_> {
         scheduler::why_nowhere(self.state, &self.workload.key, &release.spec, self.now)
     }
 
-    /// What the newest copy of the slot that gave up said.
+    /// Returns the failure reported by the slot's newest ended allocation.
     fn last_failure(&self, index: u32) -> Option<Reason> {
         let of_this = |a: &&Arc<Alloc>| a.has_ended() && a.release == self.deployment.release;
         let newest = self.state.allocs_in(&self.workload.key, index).filter(of_this).last()?;

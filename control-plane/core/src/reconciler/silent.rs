@@ -1,7 +1,7 @@
-//! Copies on nodes that do not answer, of workloads that say what is to become of them.
+//! Applies a workload's `disconnect` policy to allocations on unreachable nodes.
 //!
-//! Such a copy is **unknown**: it is replaced at once, and may take up its place again when its node is back in time.
-//! Without a word of the workload it is replaced as well, and what replaced it stays.
+//! Such an allocation is **unknown**. It is replaced immediately, but may take its slot back if its node returns in
+//! time. Without a policy the allocation is also replaced, and the replacement stays.
 
 use std::sync::Arc;
 
@@ -12,21 +12,22 @@ use super::slot::{Slot, answers};
 use super::{Pass, over_at};
 use crate::state::{Alloc, State};
 
-/// So long after its node came back, what was last seen of a copy is not taken for what it does now.
+/// For this long after a node returns, the last reported status of its allocations is treated as stale.
 const NEWS_WITHIN: Span = Span::secs(3);
 
 fn disconnect(state: &State, alloc: &Alloc) -> Option<Disconnect> {
     state.release(&alloc.key, alloc.release)?.spec.disconnect
 }
 
-/// It is not told to stop yet: it may take up its place again.
+/// Returns whether a disconnected allocation is kept because it may take its slot back.
 pub(super) fn is_unknown(state: &State, alloc: &Alloc) -> bool {
     let waits = disconnect(state, alloc).is_some_and(|d| d.keep == Keep::Original);
     waits && alloc.status.is_some() && !answers(state, alloc)
 }
 
 impl Pass<'_> {
-    /// Gives up the unknown copies of a slot that were away for too long, or never started, and have been replaced.
+    /// Stops a slot's unknown allocations that have been replaced and either never started or were unreachable for too
+    /// long.
     pub(super) fn give_up_unknown(&mut self, slot: &Slot) {
         let state = self.state;
         let here = slot.next.iter().chain(&slot.current).any(|a| answers(state, a));
@@ -43,15 +44,15 @@ impl Pass<'_> {
     }
 }
 
-/// Of two copies of one release: the one that was cut off and is well again, if that is what the workload wants.
+/// Whether a reconnected, healthy allocation takes its slot back from its replacement under the workload's policy.
 pub(super) enum Returned<'a> {
     No,
-    /// Its agent has had no time to say how it is.
+    /// The agent has not had time to report yet.
     NotYet(Timestamp),
     Stays(&'a Arc<Alloc>),
 }
 
-/// `next`: copies of the wanted release, oldest first.
+/// Looks for a reconnected original in `next`, the slot's allocations of the target release, oldest first.
 pub(super) fn returned<'a>(state: &State, next: &'a [Arc<Alloc>], now: Timestamp) -> Returned<'a> {
     let [older @ .., _] = next else { return Returned::No };
     for alloc in older.iter().filter(|a| answers(state, a)) {
@@ -59,7 +60,7 @@ pub(super) fn returned<'a>(state: &State, next: &'a [Arc<Alloc>], now: Timestamp
         if disconnect(state, alloc).is_none_or(|d| d.keep != Keep::Original) {
             continue;
         }
-        // The clock of the log counts, and a time far ahead is nobody's.
+        // `changed_at` is by the Raft log's clock; a time far in the future is ignored.
         let known_at = over_at(node.changed_at, NEWS_WITHIN, now);
         if now < known_at {
             return Returned::NotYet(known_at);

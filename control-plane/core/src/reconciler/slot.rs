@@ -1,4 +1,4 @@
-//! One slot of a workload: what is in it, and how far it is.
+//! Groups a workload's allocations by slot and determines each slot's stage.
 
 use std::sync::Arc;
 
@@ -7,36 +7,39 @@ use optimus_common::{Reason, Span, Timestamp};
 use super::silent::{Returned, returned};
 use crate::state::{Alloc, Release, State, Workload};
 
-/// The copies of one index. At rest it holds one; while it moves to another release, or away from a lost node, two.
+/// The allocations with one replica index. A slot holds one in steady state, and two while it moves to another release
+/// or away from a lost node.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     pub index: u32,
-    /// Copies of other releases that should run, and those that are to move to another node.
+    /// Allocations of other releases that should run, and allocations marked for migration.
     pub current: Vec<Arc<Alloc>>,
-    /// Copies of the wanted release that should run, oldest first.
+    /// Allocations of the target release that should run, oldest first.
     pub next: Vec<Arc<Alloc>>,
-    /// Copies that should run and never will: they gave up on their node.
+    /// Allocations that should run but have failed for good on their node.
     pub broken: Vec<Arc<Alloc>>,
-    /// Copies that get no more requests and are stopped next.
+    /// Allocations that are being removed from routing and will be stopped next.
     pub draining: Vec<Arc<Alloc>>,
-    /// Copies told to stop whose end is not known yet.
+    /// Allocations that were asked to stop and have not been reported as ended.
     pub stopping: Vec<Arc<Alloc>>,
 }
 
-/// How far a slot is on its way to the wanted release.
+/// A slot's progress toward the target release.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Stage {
-    /// A copy of the wanted release has been ready for long enough.
+    /// An allocation of the target release has been ready for long enough.
     Settled { keep: Arc<Alloc> },
-    /// A copy of the wanted release is on its way; ready copies count at `counts_at`.
+    /// An allocation of the target release is starting. If it is ready, it settles at `settles_at`.
     Starting { counts_at: Option<Timestamp> },
-    /// Only copies of another release are there. `serving`: one of them is ready on a node that answers.
+    /// The slot has only allocations of other releases. `serving` is set if one is ready on a reachable node.
     Old { serving: bool },
-    /// Nothing is there that could become the wanted copy. `lost`: but for copies on nodes that do not answer.
+    /// The slot has no allocation that could become the target replica. `lost` is set if it has some on unreachable
+    /// nodes.
     Empty { lost: bool },
 }
 
-/// Sorts the copies of a workload into its first `count` slots. What is beyond the last is returned apart.
+/// Groups a workload's allocations into its first `count` slots. Allocations beyond the last slot are returned
+/// separately.
 pub(super) fn slots(state: &State, workload: &Workload, count: u32) -> (Vec<Slot>, Vec<Arc<Alloc>>) {
     let mut slots: Vec<Slot> = (0..count).map(|index| Slot { index, ..Slot::default() }).collect();
     let mut beyond = Vec::new();
@@ -66,7 +69,7 @@ impl Slot {
         }
         let mut counts_at = None;
         let mut on_its_way = false;
-        // The newest first: with a lost node back, what replaced its copy stays.
+        // Newest first, so that the replacement stays when a lost node returns.
         for alloc in self.next.iter().rev().filter(|a| answers(state, a)) {
             on_its_way = true;
             if let Some(at) = proven_at(state, alloc, now, min_ready) {
@@ -83,41 +86,41 @@ impl Slot {
         }
     }
 
-    /// A ready copy of the wanted release that is to move to another node, while nothing is there to take its place; and when it has
-    /// been ready for long enough.
+    /// Returns a ready replica of `release` that is marked for migration and has no replacement yet, and the time at
+    /// which it has been ready for long enough.
     pub fn leaving(&self, state: &State, release: &Release, now: Timestamp) -> Option<(&Arc<Alloc>, Timestamp)> {
         let of_it = self.current.iter().filter(|a| self.next.is_empty() && a.release == release.number && answers(state, a));
         of_it.filter_map(|a| Some((a, proven_at(state, a, now, release.spec.update.min_ready)?))).min_by_key(|(_, at)| *at)
     }
 
-    /// Copies that run beyond the one a slot is for.
+    /// Counts the running allocations in excess of one.
     pub fn extra(&self, state: &State) -> u32 {
         let run = self.next.iter().chain(&self.current).filter(|a| answers(state, a)).count() as u32;
         run.saturating_sub(1)
     }
 
-    /// All that was not told to stop.
+    /// Returns all allocations that have not been asked to stop.
     pub fn should_run(&self) -> impl Iterator<Item = &Arc<Alloc>> {
         self.current.iter().chain(&self.next).chain(&self.broken).chain(&self.draining)
     }
 
-    /// Somebody serves.
+    /// Returns whether the slot has a ready replica on a reachable node.
     pub fn serves(&self, state: &State) -> bool {
         self.next.iter().chain(&self.current).any(|a| a.is_ready() && answers(state, a))
     }
 }
 
-/// It gave up on its node, and only its `after_stop` runs there.
+/// Returns whether the allocation has failed on its node and only its `after_stop` hook is still running.
 pub(super) fn cleans_up(alloc: &Alloc) -> bool {
     matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::AfterStopRuns { .. }))
 }
 
-/// Whether the copy's node answers.
+/// Returns whether the allocation's node is up.
 pub(super) fn answers(state: &State, alloc: &Alloc) -> bool {
     state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }
 
-/// When a copy that is ready has been for long enough.
+/// Returns when a ready allocation will have been ready for `min_ready`.
 fn proven_at(state: &State, alloc: &Alloc, now: Timestamp, min_ready: Span) -> Option<Timestamp> {
     let resized = state.release(&alloc.key, alloc.release).is_none_or(|release| !alloc.awaits_limits(&release.spec));
     let since = alloc.status.as_ref().filter(|_| resized && alloc.is_ready())?.ready_since?;

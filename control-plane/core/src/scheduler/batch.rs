@@ -1,5 +1,7 @@
-//! One workload's release against all nodes: what does not change is found out once for each class of nodes, scores
-//! once for each node, and a placement then touches one node only.
+//! Scores one workload's release against all nodes.
+//!
+//! Static constraints are evaluated once per node class and scores once per node. After that, a placement updates only
+//! the node it used.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,7 +18,7 @@ use super::view::Row;
 use crate::deployments::may_adopt;
 use crate::state::{Alloc, Layout, Release, State};
 
-/// What all nodes of a class have in common for this release.
+/// Results that all nodes of a class share for this release.
 #[derive(Debug, Clone)]
 struct Grade {
     suits: Result<(), Refusal>,
@@ -24,35 +26,37 @@ struct Grade {
     bucket: u32,
 }
 
-/// A score and the node that has it; of equal scores the lower node is the greater.
+/// A score and a node index. On equal scores, the lower index ranks higher.
 type Ranked = (u64, Reverse<u32>);
 
+/// Cached feasibility and scores of all nodes for one spec.
 pub(super) struct Batch {
     pub key: WorkloadKey,
     pub spec: WorkloadSpec,
     layout: Layout,
-    /// By class; by node when the spec looks at what differs within a class.
+    /// Indexed by class, or by node if the spec uses attributes that differ within a class.
     grades: Vec<Option<Grade>>,
     by_node: bool,
-    /// Copies of the workload on each node that will be there beside the next one: see [`Staying`].
+    /// Per node, the workload's replicas that will stay alongside the next one. See [`StayingReplicas`].
     same: Vec<u32>,
+    /// Per node, the workload's allocations that hold resources.
     held: Vec<u32>,
-    /// Copies of workloads to keep away from; empty when there are none.
+    /// Per node, the replicas of anti-affinity workloads. Empty if the spec names none.
     unwanted: Vec<u32>,
     buckets: Vec<Values>,
     counts: Counts,
-    /// Of each node: its score without the spread, and one; 0 when it cannot take a copy.
+    /// Per node, the score without the spread term, plus one. Zero if the node cannot take a replica.
     scores: Vec<u64>,
     bucket_of: Vec<u32>,
-    /// Nodes of each bucket that can take a copy.
+    /// Per bucket, the number of nodes that can take a replica.
     open: Vec<u32>,
-    /// The nodes of each bucket, best first, with scores that may be out of date. Made for the second placement.
+    /// Per bucket, a max-heap of nodes whose scores may be stale. Built at the second placement.
     heaps: Option<Vec<BinaryHeap<Ranked>>>,
     placed: u32,
 }
 
 impl Batch {
-    /// `planned` are the nodes that copies were placed on since the state was read.
+    /// `planned` lists the nodes that received placements since the state was read.
     pub fn new(
         state: &State,
         now: Timestamp,
@@ -129,7 +133,7 @@ impl Batch {
         batch
     }
 
-    /// A copy that stays is on the node.
+    /// Counts a replica that stays on the node.
     fn count(&mut self, rows: &[Row<'_>], at: usize) {
         self.same[at] += 1;
         if !self.spec.placement.spread.is_empty() {
@@ -141,13 +145,13 @@ impl Batch {
         self.grades[if self.by_node { at } else { row.class }].as_ref()
     }
 
-    /// Whether the node's class does.
+    /// Returns whether the node's class satisfies the static constraints.
     pub fn suits(&self, row: &Row<'_>, at: usize) -> bool {
         self.grade(row, at).is_some_and(|g| g.suits.is_ok())
     }
 
-    /// Whether a node can take one more copy now; the same answer as [`fit::fits`], but for quotas and for volumes in use since the
-    /// state was read.
+    /// Checks whether a node can take one more replica. Matches [`fit::fits`], except that it ignores quotas and
+    /// volumes claimed since the state was read.
     pub fn judge(&self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) -> Result<(), Refusal> {
         fit::is_open(row.node)?;
         if let Some(Grade { suits: Err(refusal), .. }) = self.grade(row, at) {
@@ -179,7 +183,7 @@ impl Batch {
         }
     }
 
-    /// Looks at a node again after something changed on it.
+    /// Recomputes a node's score after a change on that node.
     pub fn rescore(&mut self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) {
         let fits = self.suits(row, at) && fit::is_open(row.node).is_ok() && self.judge_rest(state, now, row, at).is_ok();
         let score = match fits {
@@ -201,7 +205,7 @@ impl Batch {
         }
     }
 
-    /// One more copy was placed on a node.
+    /// Records a placement on a node.
     pub fn took(&mut self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) {
         self.placed += 1;
         self.same[at] += 1;
@@ -211,12 +215,12 @@ impl Batch {
         self.rescore(state, now, row, at);
     }
 
-    /// Whether a node can take one more copy.
+    /// Returns whether any node can take one more replica.
     pub fn has_room(&self) -> bool {
         self.open.iter().any(|nodes| *nodes > 0)
     }
 
-    /// The buckets with a node that can take a copy, with what the spread makes of each.
+    /// Returns the buckets that have a feasible node, with the spread score of each.
     fn live(&self) -> (Vec<usize>, Vec<u32>) {
         let live: Vec<usize> = (0..self.buckets.len()).filter(|&b| self.open[b] > 0).collect();
         let values: Vec<&Values> = live.iter().map(|&b| &self.buckets[b]).collect();
@@ -224,7 +228,7 @@ impl Batch {
         (live, even)
     }
 
-    /// The best node for one more copy; ties go to the lowest id.
+    /// Returns the best node for one more replica. Ties go to the lowest ID.
     pub fn best(&mut self, rows: &[Row<'_>], troubled: &[NodeId]) -> Option<usize> {
         let (live, even) = self.live();
         if self.placed > 0 && troubled.is_empty() {
@@ -257,7 +261,7 @@ impl Batch {
         let mut best: Option<Ranked> = None;
         for (&bucket, &even) in live.iter().zip(even) {
             let heap = &mut heaps[bucket];
-            // What was pushed before a node changed is dropped when it comes up.
+            // Discard stale entries when they reach the top.
             while heap.peek().is_some_and(|(score, Reverse(at))| scores[*at as usize] != *score) {
                 heap.pop();
             }
@@ -268,7 +272,7 @@ impl Batch {
         best.map(|(_, Reverse(at))| at as usize)
     }
 
-    /// The score of a node in full, or why it cannot take a copy. For people, and to check the quick way against.
+    /// Returns a node's full score, or why it is infeasible. Used for explanations and to verify the fast path.
     pub fn explain(&self, state: &State, now: Timestamp, row: &Row<'_>, at: usize, troubled: &[NodeId]) -> Result<Score, Refusal> {
         self.judge(state, now, row, at)?;
         let (live, even) = self.live();
@@ -277,13 +281,15 @@ impl Batch {
     }
 }
 
-/// Which copies of a workload are there for good. Those that leave their node, or that the release asked for replaces, say nothing of
-/// where its copies will be: if they counted, a release would end less even than it began.
+/// Determines which of a workload's replicas will stay.
+///
+/// Replicas that are migrating, or that the requested release replaces, do not show where the replicas will end up.
+/// Counting them would leave a rollout less evenly spread than it began.
 struct Staying<'s> {
     state: &'s State,
-    /// The release asked for, if it is the one that should run.
+    /// The requested release, if it is the workload's target.
     target: Option<&'s Release>,
-    /// Whether copies of a release go on under the target.
+    /// Caches, per release, whether its replicas are updated in place to the target.
     known: BTreeMap<u64, bool>,
 }
 
@@ -304,7 +310,7 @@ impl<'s> Staying<'s> {
     }
 }
 
-/// The row of the pool of a spec that names none.
+/// Returns the default pool's row for a spec that names no pool.
 fn default_pool<'s>(state: &'s State, spec: &WorkloadSpec) -> Option<&'s std::sync::Arc<crate::state::Pool>> {
     if spec.placement.pool.is_some() || state.pools.is_empty() {
         return None;

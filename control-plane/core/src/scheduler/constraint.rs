@@ -1,4 +1,4 @@
-//! What a spec asks of a node whatever runs there: its driver, architecture, pool and rules.
+//! Static constraints, which do not depend on what runs on a node: driver, architecture, pool and attribute rules.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, P
 
 use crate::state::{DEFAULT_POOL, Node};
 
-/// The value a node has for an attribute.
+/// Returns a node's value for an attribute.
 pub fn value_of<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str>> {
     let facts = &node.facts;
     let text = |text: &'n str| Some(Cow::Borrowed(text));
@@ -19,7 +19,7 @@ pub fn value_of<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str
         Attribute::Label(name) => node.labels.get(name).or_else(|| facts.labels.get(name)).map(|v| Cow::Borrowed(v.as_str())),
         Attribute::Attr(name) => match facts.attributes.get(name) {
             Some(value) => text(value),
-            // Agents of before say these in fields of their own.
+            // Older agents report these in dedicated fields.
             None if name == "hostname" => text(&facts.name),
             None if name == "kernel.version" && !facts.kernel.is_empty() => text(&facts.kernel),
             None => None,
@@ -38,11 +38,11 @@ pub fn value_of<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str
     }
 }
 
-/// Whether a node meets a rule.
+/// Returns whether a node satisfies a constraint.
 pub(crate) fn meets(node: &Node, rule: &Constraint) -> bool {
     let value = value_of(node, &rule.attribute);
     match &rule.test {
-        // `arch = x86_64` means what `arch = amd64` does.
+        // `arch = x86_64` is equivalent to `arch = amd64`.
         optimus_common::spec::placement::Test::Equal(wanted) if rule.attribute == Attribute::Node(NodeField::Arch) => {
             value.as_deref() == Some(architecture(wanted))
         }
@@ -50,8 +50,8 @@ pub(crate) fn meets(node: &Node, rule: &Constraint) -> bool {
     }
 }
 
-/// Everything about a node that no copy on it changes: one answer for a whole class of nodes, unless
-/// [`looks_at_names`].
+/// Checks the static constraints. The result is the same for all nodes of a class, unless [`uses_unique_attributes`] is
+/// true.
 pub fn suits(node: &Node, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let driver = match &spec.driver {
         Driver::Process => "process",
@@ -80,12 +80,12 @@ pub fn suits(node: &Node, spec: &WorkloadSpec) -> Result<(), Refusal> {
     }
 }
 
-/// The sum of the weights of the wishes a node meets.
+/// Returns the total weight of the affinities that a node satisfies.
 pub(crate) fn liking(node: &Node, wishes: &[Affinity]) -> i32 {
     wishes.iter().filter(|wish| meets(node, &wish.rule)).map(|wish| i32::from(wish.weight)).sum()
 }
 
-/// Whether a spec looks at what differs between the nodes of one class.
+/// Returns whether a spec uses attributes that differ between nodes of one class, such as the name.
 pub(crate) fn looks_at_names(spec: &WorkloadSpec) -> bool {
     let Placement { constraints, affinity, spread, .. } = &spec.placement;
     let own = |attribute: &Attribute| attribute.is_own();
@@ -94,7 +94,8 @@ pub(crate) fn looks_at_names(spec: &WorkloadSpec) -> bool {
         || spread.iter().any(|s| own(&s.attribute))
 }
 
-/// Nodes of one class give the same answers to everything in this file, but for their own names.
+/// Hashes a node's attributes into a class. Nodes of one class get the same results in this module, except for their
+/// unique attributes.
 pub(crate) fn class_of(node: &Node) -> u128 {
     let NodeFacts { cpu, memory, arch, kernel, cgroup, drivers, attributes, disk, .. } = &node.facts;
     let attributes: BTreeMap<&String, &String> = attributes.iter().filter(|(name, _)| *name != "hostname").collect();

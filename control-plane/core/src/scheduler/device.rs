@@ -1,4 +1,4 @@
-//! Devices: each is given to one copy alone.
+//! Assigns devices to allocations. Each device belongs to at most one allocation.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,16 @@ use optimus_common::spec::{DeviceAsk, WorkloadSpec};
 use super::fit::{Taken, taken};
 use crate::state::{Node, State};
 
-/// A device of a node: its kind (`nvidia/gpu/a100`) and id.
+/// A node's device: its kind (`nvidia/gpu/a100`) and ID.
 pub type Device = (String, String);
 
-/// The kind of a group's devices: `nvidia/gpu/a100`.
+/// Returns the full kind of a group's devices, such as `nvidia/gpu/a100`.
 pub fn kind_of(group: &DeviceGroup) -> String {
     format!("{}/{}/{}", group.vendor, group.kind, group.name)
 }
 
-/// Whether a group is of the kind asked for, `gpu`, `nvidia/gpu` or `nvidia/gpu/a100`, and meets its rules.
+/// Returns whether a group has the requested kind (`gpu`, `nvidia/gpu` or `nvidia/gpu/a100`) and satisfies the
+/// request's rules.
 fn matches(group: &DeviceGroup, ask: &DeviceAsk) -> bool {
     let parts: Vec<&str> = ask.kind.split('/').collect();
     let kind = match parts.as_slice() {
@@ -30,8 +31,8 @@ fn matches(group: &DeviceGroup, ask: &DeviceAsk) -> bool {
     kind && ask.rules.iter().all(|(name, test)| test.holds(group.attributes.get(name).map(String::as_str)))
 }
 
-/// Chooses devices for one more copy, in the order of the node's groups and their ids. The ask that fewest devices match is served
-/// first, so that "a gpu" does not take the only one with which "a gpu with 40G" could be met.
+/// Selects devices for one more allocation, in the order of the node's groups and their IDs. The most selective request
+/// is served first, so that "any GPU" does not take the only device that satisfies "a GPU with 40G".
 pub(crate) fn allot(node: &Node, held: &BTreeMap<Device, u32>, asks: &[DeviceAsk]) -> Result<Vec<Device>, Refusal> {
     let mut chosen: Vec<Device> = Vec::new();
     let matching = |ask: &&DeviceAsk| -> usize {
@@ -58,7 +59,8 @@ pub(crate) fn allot(node: &Node, held: &BTreeMap<Device, u32>, asks: &[DeviceAsk
     Ok(chosen)
 }
 
-/// The devices a copy gets that is committed now. The planner takes the same ones, as it commits in the same order.
+/// Selects the devices for an allocation that is being committed. The planner selects the same ones, because placements
+/// are committed in plan order.
 pub fn allot_devices(state: &State, node: NodeId, spec: &WorkloadSpec) -> Vec<Device> {
     let Some(row) = state.nodes.get(&node).filter(|_| !spec.placement.devices.is_empty()) else { return vec![] };
     let held: Taken = taken(state, node);

@@ -1,4 +1,4 @@
-//! Why a copy went where it did, or nowhere. Computed when somebody asks.
+//! Explains on demand why a replica was placed on a node, or could not be placed.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use uuid::Uuid;
 use super::view::{Ask, Judged, View};
 use crate::state::State;
 
-/// Most nodes named in a refusal; with more nodes, refusals are counted by reason.
+/// Maximum number of nodes listed individually. In larger clusters, nodes are counted by reason.
 const NODES_NAMED: usize = 10;
-/// Most reasons told.
+/// Maximum number of reasons reported.
 const REASONS_TOLD: usize = 6;
 
-/// Every node with its score or its refusal, best first. For people who ask why.
+/// Returns every node with its score or the reason why it is infeasible, best first.
 pub fn judge(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Vec<Judged> {
     View::of(state, now).judge(Ask { key, spec, alloc: AllocId(Uuid::nil()), troubled: &[] })
 }
 
-/// Why no node takes a copy; unset when one would.
+/// Returns why no node can take a replica, or `None` if one can.
 pub fn why_nowhere(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Option<Reason> {
     if state.nodes.is_empty() {
         return Some(Reason::NoNodes);
@@ -58,7 +58,7 @@ pub fn why_nowhere(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: T
     Some(Reason::NoNodeFits { nodes: refusals, counts })
 }
 
-/// Refusals of one sort are counted together.
+/// Returns the key under which similar reasons are counted together.
 fn sort_of(refusal: &Refusal) -> String {
     match refusal {
         Refusal::NodeDown => "down".into(),
@@ -81,7 +81,7 @@ fn sort_of(refusal: &Refusal) -> String {
     }
 }
 
-/// By how much it was refused, where that can be said.
+/// Returns the amount of the resource that is missing, or 0 if the reason has no amount.
 fn missing(refusal: &Refusal) -> u64 {
     match refusal {
         Refusal::Cpu { asked, free } => u64::from(asked.0.saturating_sub(free.0)),
@@ -92,7 +92,7 @@ fn missing(refusal: &Refusal) -> u64 {
 }
 
 impl View<'_> {
-    /// Why a node cannot take a copy of the workload looked at last.
+    /// Returns why a node cannot take a replica of the current batch's workload.
     fn refusal(&self, at: usize) -> Option<Refusal> {
         self.current()?.judge(self.state, self.now, &self.rows[at], at).err()
     }

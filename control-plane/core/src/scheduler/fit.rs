@@ -1,4 +1,4 @@
-//! The one judge of placement: asked when planning, and again when a plan is committed.
+//! Feasibility checks for placements. They run when a plan is made and again when it is committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,19 +12,20 @@ use super::device::{self, Device};
 use super::{constraint, quota};
 use crate::state::{Alloc, Node, QuotaKey, State, VolumeKey};
 
-/// What is taken of a node by copies that run or have not stopped yet.
+/// The resources of a node that are held by allocations that have not stopped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// Thousandths of a core.
+    /// Millicores.
     pub cpu: u64,
     /// Bytes.
     pub memory: u64,
     /// Bytes.
     pub disk: u64,
-    /// How many copies hold each; never more than one, unless an agent went back on an end it had reported.
+    /// Number of allocations that hold each port. It exceeds one only if an agent reports an ended allocation as
+    /// running again.
     pub ports: BTreeMap<u16, u32>,
     pub devices: BTreeMap<Device, u32>,
-    /// How many copies there are of each priority.
+    /// Number of allocations at each priority.
     pub priorities: BTreeMap<u8, u32>,
     pub copies: u32,
 }
@@ -53,7 +54,7 @@ impl Taken {
         self.disk += spec.placement.disk.0;
     }
 
-    /// A copy without its release, which should not be, counts as one and no more.
+    /// Adds an allocation. If its release is missing, which should not happen, only the count increases.
     pub(crate) fn add_copy(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         match spec {
             Some(spec) => self.add(&alloc.ports, &alloc.devices, spec),
@@ -72,7 +73,7 @@ impl Taken {
         self.disk = self.disk.saturating_sub(spec.placement.disk.0);
     }
 
-    /// What would be taken without a copy.
+    /// Returns the totals without `alloc`.
     pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> Taken {
         let mut rest = self.clone();
         if alloc.holds_room() {
@@ -82,12 +83,13 @@ impl Taken {
     }
 }
 
-/// What the copies on a node hold. A copy holds its share until its end is reported. Kept with the state.
+/// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
+/// reported as ended.
 pub fn taken(state: &State, node: NodeId) -> Taken {
     state.taken_of(node).map_or_else(Taken::default, |t| Taken::clone(t))
 }
 
-/// What a node has for copies, without what is kept for the host: cpu, memory, disk.
+/// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
 pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
     let (facts, kept) = (&node.facts, &node.facts.reserved);
     (
@@ -97,9 +99,9 @@ pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
     )
 }
 
-/// Whether a node can take one more copy of a workload's release, with `ports` if they are chosen already.
+/// Checks whether a node can take one more replica of a release, using `ports` if they are already chosen.
 ///
-/// CPU, memory and disk are reservations without overcommit: `cpu`, the memory request, `disk`.
+/// CPU, memory and disk are reserved without overcommit, based on `cpu`, the memory request and `disk`.
 pub fn fits(
     state: &State,
     node: NodeId,
@@ -120,7 +122,7 @@ pub fn fits(
     has_room(row, state.taken_of(node).unwrap_or(&none), spec, ports, now)
 }
 
-/// The volumes of a spec are on the node, and nobody has them for himself; `gone` counts as ended.
+/// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `gone` is treated as ended.
 pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &WorkloadSpec, gone: Option<AllocId>) -> Result<(), Refusal> {
     for name in &spec.placement.volumes {
         let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
@@ -131,7 +133,7 @@ pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &Wor
                 return Err(Refusal::VolumeElsewhere { volume: name.to_string(), node: holder });
             }
             Some(_) => {
-                // Jobs come and go, beside whoever has it.
+                // Jobs may use a volume alongside its holder.
                 let has = |alloc: &&Arc<Alloc>| {
                     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
                     let all_share = |theirs: &WorkloadSpec| [theirs, spec].iter().all(|of| of.placement.shared.contains(name));
@@ -148,21 +150,22 @@ pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &Wor
     Ok(())
 }
 
-/// The volumes a copy keeps others from, each with whether it shares it. Jobs come and go, beside whoever has one.
+/// Returns the volumes that a replica claims, each with whether it is shared. Jobs claim none, because they may use a
+/// volume alongside its holder.
 pub(crate) fn volumes_held<'s>(key: &'s WorkloadKey, spec: &'s WorkloadSpec) -> impl Iterator<Item = (VolumeKey, bool)> + 's {
     let key_of = move |name: &Name| VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
     let held = spec.placement.volumes.iter().filter(move |_| spec.kind != Kind::Job);
     held.map(move |name| (key_of(name), spec.placement.shared.contains(name)))
 }
 
-/// The part of [`fits`] that one node decides, with the sums at hand.
+/// Runs the node-local checks of [`fits`] against the given resource totals.
 pub fn fits_with(node: &Node, taken: &Taken, spec: &WorkloadSpec, ports: Option<&[(String, u16)]>, now: Timestamp) -> Result<(), Refusal> {
     is_open(node)?;
     constraint::suits(node, spec)?;
     has_room(node, taken, spec, ports, now)
 }
 
-/// The node answers and takes copies.
+/// Checks that the node is up and not cordoned.
 pub(crate) fn is_open(node: &Node) -> Result<(), Refusal> {
     if !node.up {
         return Err(Refusal::NodeDown);
@@ -173,7 +176,7 @@ pub(crate) fn is_open(node: &Node) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What changes with each copy on the node.
+/// Checks the resources that each allocation uses up: CPU, memory, disk, devices and ports.
 pub(crate) fn has_room(
     node: &Node,
     taken: &Taken,
@@ -203,8 +206,8 @@ pub(crate) fn has_room(
     }
 }
 
-/// Whether a copy that runs by `old` may run on by `new`, with its ports as they are: its node has what that asks
-/// beyond, and the quotas allow it.
+/// Returns whether an allocation can switch from spec `old` to `new` in place, keeping its ports. Both its node and the
+/// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let Some(node) = state.nodes.get(&alloc.node) else { return false };
     let given_back = quota::Usage::of(Some(old));
@@ -222,7 +225,7 @@ pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &Work
         && rest.disk + new.placement.disk.0 <= disk
 }
 
-/// The fixed ports are free, and there are enough others.
+/// Checks that the fixed ports are free and that enough dynamic ports remain.
 fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Timestamp) -> Result<(), Refusal> {
     let mut fixed = 0;
     for (at, port) in spec.ports.iter().enumerate() {
@@ -238,7 +241,7 @@ fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Time
     }
     let (first, last) = node.facts.ports;
     let range = (usize::from(last) + 1).saturating_sub(usize::from(first));
-    // Most nodes have ports to spare: no need to count.
+    // Most nodes have plenty of free ports, so skip the count.
     if range >= taken.ports.len() + node.blocked_ports.len() + fixed + wanted {
         return Ok(());
     }
@@ -247,7 +250,7 @@ fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Time
     if free < wanted { Err(Refusal::NoFreePort) } else { Ok(()) }
 }
 
-/// The ports chosen when planning are ports of the spec, and still to be had.
+/// Checks that the ports chosen during planning match the spec and are still free.
 fn ports_stand(node: &Node, taken: &Taken, spec: &WorkloadSpec, chosen: &[(String, u16)], now: Timestamp) -> Result<(), Refusal> {
     let (first, last) = node.facts.ports;
     let mut used = std::collections::BTreeSet::new();
@@ -268,8 +271,8 @@ fn is_free(node: &Node, taken: &Taken, port: u16, now: Timestamp) -> bool {
     (!taken.ports.contains_key(&port) || planted("ports-double-booked")) && !node.avoids(port, now)
 }
 
-/// Chooses the host ports of a copy: fixed ones as asked, dynamic ones from the node's range, starting at a
-/// place that depends on the copy, so that a port just given back is not handed out at once.
+/// Chooses an allocation's host ports. Fixed ports are used as requested. The search for dynamic ports starts at an
+/// offset derived from the allocation ID, so that a port that was just released is not reused immediately.
 pub(crate) fn choose_ports(node: &Node, taken: &Taken, spec: &WorkloadSpec, alloc: AllocId, now: Timestamp) -> Option<Vec<(String, u16)>> {
     let mut used: Vec<u16> = spec.ports.iter().filter_map(|p| p.fixed).collect();
     let mut chosen = Vec::with_capacity(spec.ports.len());
@@ -279,7 +282,7 @@ pub(crate) fn choose_ports(node: &Node, taken: &Taken, spec: &WorkloadSpec, allo
             None => {
                 let (first, last) = node.facts.ports;
                 let range = u32::from(last.checked_sub(first)?) + 1;
-                // The tail of the id is its random part.
+                // The low bits of the ID are random.
                 let start = (alloc.0.as_u128() as u32) % range;
                 let free = (0..range)
                     .map(|n| first + ((start + n) % range) as u16)

@@ -1,13 +1,13 @@
-//! Where a copy may run, and where best.
+//! The scheduler decides on which nodes an allocation can run, and which of them is best.
 //!
-//! [`fits`] is the only judge of whether, [`Score`] of where best. A [`View`] holds the sums of every node and follows
-//! a batch of placements as it is made.
+//! [`fits`] alone decides feasibility, and [`Score`] ranks the feasible nodes. A [`SchedulerView`] holds each node's
+//! resource totals and updates them as a batch of placements is made.
 //!
 //! ```text
-//!   fit ── constraint (driver, pool, architecture, rules), device, quota, volumes ──► yes, or a refusal with amounts
-//!   score ── spread (even), affinity (liked), company (alone, apart), room, load ──► a number
-//!   view ── batch: scores every node once for a release, then only the nodes it placed on
-//!        └─ preempt: who gives way to a workload of higher priority that found no room
+//!   fit ── constraints (driver, pool, architecture, rules), devices, quota, volumes ──► yes, or a reason with amounts
+//!   score ── spread, affinity, anti-affinity, free capacity, load ──► a number
+//!   view ── batch: scores every node once per release, then only the nodes it placed on
+//!        └─ preempt: picks the allocations to stop for a higher-priority workload that does not fit
 //! ```
 
 mod batch;

@@ -1,7 +1,8 @@
-//! Who gives way to a workload of higher priority that found no room.
+//! Preemption: selects the allocations to stop for a higher-priority workload that does not fit.
 //!
-//! As few as will do, and among those the ones of lowest priority, never one less than [`PREEMPTION_DISTANCE`] below. Room comes
-//! when they have ended; until then it is promised, so that nobody else is displaced for it, nor placed in it.
+//! The search prefers the fewest victims, then the lowest priorities. A victim's priority must be at least
+//! [`PREEMPTION_DISTANCE`] lower. Capacity is freed only when the victims have ended. Until then it is reserved, so
+//! that no further allocations are preempted for the same request and no others are placed in it.
 
 use optimus_common::reason::Refusal;
 use optimus_common::{AllocId, NodeId, Timestamp};
@@ -11,53 +12,55 @@ use super::fit::{self, Taken};
 use super::view::{Ask, View};
 use crate::state::{Alloc, Node, Release, State};
 
-/// Copies of workloads less than so many points below give way to nobody.
+/// An allocation can be preempted only by a workload whose priority is at least this much higher.
 pub const PREEMPTION_DISTANCE: u8 = 10;
-/// Most nodes looked at for one copy, of those with somebody of low enough priority; and as many of the others, where copies may be on
-/// their way out. The first ones by id, of those that suit.
+/// Maximum number of nodes with preemptible allocations that are examined per request. The same limit applies to the
+/// other nodes, where allocations may be stopping. Eligible nodes are taken in ID order.
 const NODES_LOOKED_AT: usize = 500;
-/// Up to so many candidates on a node every pair of them is tried.
+/// Every pair of candidates is tried on nodes with at most this many candidates.
 const PAIRS_TRIED: usize = 64;
 
-/// What may be done for a copy that found no room.
+/// The result of a preemption search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Room {
-    /// Nothing: nobody is low enough, or no node suits.
+    /// No allocation has a low enough priority, or no node is eligible.
     None,
-    /// Copies that stop already will leave enough.
+    /// Allocations that are already stopping will free enough capacity.
     Coming,
-    /// Stop these.
+    /// These allocations must be stopped.
     Displace(Vec<AllocId>),
 }
 
-/// A copy that could be displaced.
+/// An allocation that could be preempted.
 struct Candidate<'s> {
     alloc: &'s Alloc,
     priority: u8,
     spec: &'s optimus_common::spec::WorkloadSpec,
 }
 
-/// A way to make room on a node.
+/// One way to free capacity on a node.
 struct Way {
-    /// How many go, the highest priority of them, and the sum.
+    /// The number of victims, their highest priority and the sum of their priorities.
     cost: (usize, u8, u32),
     victims: Vec<AllocId>,
-    /// What is taken of the node once they have ended.
+    /// The node's totals after the victims have ended.
     left: Taken,
 }
 
 impl View<'_> {
-    /// What may be done for a copy that found no room. The room found is kept for it in this view.
+    /// Searches for victims for a replica that does not fit. The freed capacity is reserved for the replica in this
+    /// view.
     pub fn make_room(&mut self, ask: Ask<'_>) -> Room {
         self.make_room_among(ask, None)
     }
 
-    /// [`make_room`](Self::make_room) on one node, for what runs once on each.
+    /// Like [`plan_preemption`](Self::plan_preemption), but on one node. Used for daemons.
     pub fn make_room_on(&mut self, node: NodeId, ask: Ask<'_>) -> Room {
         self.make_room_among(ask, Some(node))
     }
 
-    /// Whether one more copy would find room on the node of `old` once that has stopped, and those that would give way to it.
+    /// Returns whether a replica would fit on the node of `old` once `old` and any preemptible allocations have
+    /// stopped.
     pub fn could_follow(&self, old: &Alloc, old_release: &Release, ask: Ask<'_>) -> bool {
         let Some(row) = self.instead(old, old_release, ask.spec) else { return false };
         let left = row.promised.as_deref().unwrap_or(&row.taken).without(old, &old_release.spec);
@@ -68,10 +71,10 @@ impl View<'_> {
     fn make_room_among(&mut self, ask: Ask<'_>, only: Option<NodeId>) -> Room {
         let (state, now) = (self.state, self.now);
         if state.lowest_priority().is_none_or(|low| low.saturating_add(PREEMPTION_DISTANCE) > ask.spec.placement.priority) {
-            return Room::None; // most clusters: nothing more to look at
+            return Room::None; // The common case: no priority in the cluster is low enough.
         }
         if self.allowed(ask.key, ask.spec).is_err() {
-            return Room::None; // stopping others makes no room in a quota
+            return Room::None; // Preemption does not free quota.
         }
         self.batch(ask.key, ask.spec);
         let mut best: Option<(usize, Way)> = None;
@@ -100,7 +103,7 @@ impl View<'_> {
             }
         }
         let Some((at, Way { cost: _, victims, mut left })) = best else { return Room::None };
-        // The copy itself, on ports yet to be chosen.
+        // Reserve for the replica itself. Its dynamic ports are chosen later.
         let node = self.rows[at].node;
         let ports: Vec<(String, u16)> = ask.spec.ports.iter().filter_map(|p| Some((p.name.to_string(), p.fixed?))).collect();
         let devices = device::allot(node, &left.devices, &ask.spec.placement.devices).unwrap_or_default();
@@ -111,8 +114,8 @@ impl View<'_> {
     }
 }
 
-/// The cheapest way to make room on a node: its cost, who gives way, and what is taken then. If the copy is there already it changes
-/// its release.
+/// Finds the cheapest way to free capacity on a node. If the requested allocation is already there, it is changing its
+/// release.
 fn on_node(state: &State, now: Timestamp, node: &Node, taken: &Taken, promised: bool, ask: &Ask<'_>) -> Option<Way> {
     fit::volumes(state, node.id, ask.key, ask.spec, Some(ask.alloc)).ok()?;
     let another = |a: &Alloc| a.id != ask.alloc && a.run && a.holds_room() && a.key == *ask.key;
@@ -128,10 +131,10 @@ fn on_node(state: &State, now: Timestamp, node: &Node, taken: &Taken, promised: 
         let is_lower = priority.saturating_add(PREEMPTION_DISTANCE) <= ask.spec.placement.priority;
         if !alloc.run {
             if !promised {
-                left.remove_copy(alloc, Some(&release.spec)); // on its way out; a promise has counted that already
+                left.remove_copy(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
             }
         } else if is_lower && alloc.key != *ask.key && !alloc.is_release_step() {
-            // A release command runs once and never again, so none is cut off in its middle.
+            // A release command is never rerun, so it must not be interrupted.
             candidates.push(Candidate { alloc, priority, spec: &release.spec });
         }
     }
@@ -139,7 +142,7 @@ fn on_node(state: &State, now: Timestamp, node: &Node, taken: &Taken, promised: 
         return Some(Way { cost: (0, 0, 0), victims: vec![], left });
     }
     if promised {
-        return None; // one displacement of a node at a time: what is promised there is settled first
+        return None; // Only one preemption per node at a time.
     }
     candidates.sort_by_key(|c| (c.priority, c.alloc.id));
     let victims = fewest(&left, &candidates, &enough, node, ask, now)?;
@@ -152,7 +155,7 @@ fn on_node(state: &State, now: Timestamp, node: &Node, taken: &Taken, promised: 
     Some(Way { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), left })
 }
 
-/// Which of the candidates, lowest first, must go so that there is enough: never one that could stay.
+/// Selects a minimal set of victims from `candidates`, which are sorted by ascending priority.
 fn fewest(
     taken: &Taken,
     candidates: &[Candidate<'_>],
@@ -168,7 +171,7 @@ fn fewest(
     };
     let all: Vec<usize> = (0..candidates.len()).collect();
     if !enough(&without(&all)) {
-        return None; // also when a fixed port is held by one that stays
+        return None; // This includes a fixed port held by an allocation that stays.
     }
     if let Some(one) = all.iter().find(|&&n| enough(&without(&[n]))) {
         return Some(vec![*one]);
@@ -180,7 +183,8 @@ fn fewest(
             return Some(pair);
         }
     }
-    // The ones that give most of what is short go first; then whoever could have stayed does, the highest first.
+    // Greedily take the candidates that free most of the scarce resource. Then spare any that are not needed, highest
+    // priority first.
     let mut gone: Vec<usize> = Vec::new();
     while let Err(refusal) = fit::has_room(node, &without(&gone), ask.spec, None, now) {
         let staying = all.iter().filter(|n| !gone.contains(n));
@@ -197,7 +201,7 @@ fn fewest(
     Some(gone)
 }
 
-/// How much of what is short a candidate would give back.
+/// Returns how much of the scarce resource a candidate would free.
 fn gives(candidate: &Candidate<'_>, refusal: &Refusal) -> u64 {
     let Candidate { alloc, spec, .. } = candidate;
     match refusal {

@@ -1,4 +1,4 @@
-//! What projects and environments may reserve together.
+//! Enforces the resource quotas of projects and environments.
 
 use optimus_common::WorkloadKey;
 use optimus_common::reason::Refusal;
@@ -6,10 +6,10 @@ use optimus_common::spec::WorkloadSpec;
 
 use crate::state::{Quota, QuotaKey, State};
 
-/// What copies reserve together.
+/// The total resources reserved by a set of allocations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Thousandths of a core.
+    /// Millicores.
     pub cpu: u64,
     /// Bytes.
     pub memory: u64,
@@ -20,7 +20,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// What one copy reserves; of a release that is gone, only that there is a copy.
+    /// Returns the reservation of one replica. If its release is gone, only the replica is counted.
     pub fn of(spec: Option<&WorkloadSpec>) -> Usage {
         let Some(spec) = spec else { return Usage { copies: 1, ..Usage::default() } };
         Usage {
@@ -51,7 +51,7 @@ impl Usage {
     }
 }
 
-/// What is reserved by a project, or one of its environments, on nodes that answer.
+/// Returns the resources that a project or environment reserves on reachable nodes.
 pub fn usage(state: &State, key: &QuotaKey) -> Usage {
     let all = state.usage_by_environment(&key.project);
     let mut sum = Usage::default();
@@ -63,7 +63,7 @@ pub fn usage(state: &State, key: &QuotaKey) -> Usage {
     sum
 }
 
-/// The quotas a workload is under, the environment's first.
+/// Returns the quotas that apply to a workload, the environment's first.
 fn quotas_of<'s>(state: &'s State, key: &WorkloadKey) -> impl Iterator<Item = (QuotaKey, &'s Quota)> {
     let scope = |environment| QuotaKey { project: key.project.clone(), environment };
     [scope(Some(key.environment.clone())), scope(None)].into_iter().filter_map(|key| {
@@ -72,8 +72,8 @@ fn quotas_of<'s>(state: &'s State, key: &WorkloadKey) -> impl Iterator<Item = (Q
     })
 }
 
-/// Whether one more copy stays within every quota of its workload. `used` tells what is reserved under a quota:
-/// [`usage`], and whatever a plan under way changes.
+/// Checks that one more replica stays within all of the workload's quotas. `used` returns the usage under a quota:
+/// [`usage`] plus the changes of the plan in progress.
 pub fn within(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, used: impl Fn(&QuotaKey) -> Usage) -> Result<(), Refusal> {
     if state.quotas.is_empty() {
         return Ok(());

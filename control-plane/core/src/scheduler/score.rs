@@ -1,33 +1,35 @@
-//! How good a node is that can take the copy. Every term is an integer in `0..=1000` and always there, so that a
-//! term nobody asked for moves nothing, and every machine agrees.
+//! Scores feasible nodes.
+//!
+//! Every term is an integer in `0..=1000`, so all machines compute the same result. Every term is always present, so
+//! one that the spec does not use has no effect on the ranking.
 
 use optimus_common::spec::WorkloadSpec;
 
 use super::fit::{Taken, capacity};
 use crate::state::{Layout, Node};
 
-/// The whole of a term.
+/// The maximum value of a term.
 pub const FULL: u32 = 1000;
 
 /// The terms of a node's score.
 ///
-/// Compared in four steps, each outweighing all below it: a node that just failed is the last choice; then the
-/// spread that was asked for; then wishes and company, weighed against each other; then room and load.
+/// Scores are compared in four tiers, each of which outweighs all lower ones: recent failures on the node; the
+/// requested spread; affinity, colocation and anti-affinity, weighted against each other; and free capacity and load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Score {
-    /// 1000, or 0 where a copy of this slot could not run lately.
+    /// 1000, or 0 if an allocation of this slot recently failed on the node.
     pub untroubled: u32,
-    /// How far the node's values of the spread attributes are below their share: 1000 for the one most below.
+    /// How far the node's values of the spread attributes are below their share. The one furthest below gets 1000.
     pub even: u32,
-    /// `affinity`: 500 when no wish says anything, 1000 for a full hundred of weight.
+    /// 500 if no `affinity` matches, rising to 1000 at a total weight of 100.
     pub liked: u32,
-    /// Few copies of the same workload: 1000 with none.
+    /// 1000 if the node has no replica of the same workload, and less for each one.
     pub alone: u32,
-    /// Few copies of the workloads in `anti_affinity`: 1000 with none.
+    /// 1000 if the node has no replica of the `anti_affinity` workloads, and less for each one.
     pub apart: u32,
-    /// Of the scarcer of CPU and memory after placing, what is free; or what is used, in a pool that is packed.
+    /// Free share of the scarcer of CPU and memory after the placement. In a bin-packed pool, the used share.
     pub room: u32,
-    /// Idle share of the CPUs when the agent last said.
+    /// Idle share of the CPUs in the agent's last report.
     pub idle: u32,
 }
 
@@ -42,12 +44,12 @@ const EVEN: u64 = COMPANY * COMFORT;
 const UNTROUBLED: u64 = (FULL as u64 + 1) * EVEN;
 
 impl Score {
-    /// One number to compare.
+    /// Combines the terms into one comparable number.
     pub fn total(self) -> u64 {
         self.without_even() + u64::from(self.even) * EVEN
     }
 
-    /// [`Score::total`] but for the spread: what of it no copy on another node changes.
+    /// Returns [`Score::total`] without the spread term. Placements on other nodes do not change this part.
     pub(crate) fn without_even(self) -> u64 {
         let Score { untroubled, even: _, liked, alone, apart, room, idle } = self;
         let company = u64::from(liked * LIKED + alone * ALONE + apart * APART);
@@ -55,28 +57,28 @@ impl Score {
         u64::from(untroubled / FULL) * UNTROUBLED + company * COMFORT + comfort
     }
 
-    /// The terms with their names, for people.
+    /// Returns the terms with their display names.
     pub fn terms(self) -> [(&'static str, u32); 7] {
         let Score { untroubled, even, liked, alone, apart, room, idle } = self;
         [("untroubled", untroubled), ("even", even), ("liked", liked), ("alone", alone), ("apart", apart), ("room", room), ("idle", idle)]
     }
 }
 
-/// What the total gains by an even term.
+/// Returns a spread term's contribution to the total.
 pub(crate) fn weight_of_even(even: u32) -> u64 {
     u64::from(even) * EVEN
 }
 
-/// What the total loses on a node where a copy of the slot could not run.
+/// Penalty for a node on which an allocation of the slot has failed.
 pub(crate) const TROUBLE: u64 = UNTROUBLED;
 
-/// What of a score does not hang on other nodes.
+/// The inputs of a score that do not depend on other nodes.
 pub(crate) struct Standing {
-    /// [`super::constraint::liking`]
+    /// See [`super::constraint::affinity_weight`].
     pub liking: i32,
-    /// Copies of the workload on the node, wished to run.
+    /// Replicas of the workload on the node that should run.
     pub same: u32,
-    /// Copies of the workloads to keep away from.
+    /// Replicas of the `anti_affinity` workloads on the node.
     pub unwanted: u32,
     pub layout: Layout,
 }

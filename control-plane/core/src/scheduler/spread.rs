@@ -1,7 +1,7 @@
-//! Spreading the copies of a workload over the values of attributes.
+//! Spreads a workload's replicas over the values of node attributes.
 //!
-//! Nodes with the same values form a bucket. How even a bucket is hangs on the counts of all values, and on which
-//! values can still take a copy; it is the same for all nodes of the bucket.
+//! Nodes with the same values form a bucket and share one spread score. That score depends on the replica counts of all
+//! values, and on which values can still take a replica.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use super::constraint::value_of;
 use super::score::FULL;
 use crate::state::Node;
 
-/// The values of the spread attributes of a node, in the order of the spec.
+/// A node's values for the spread attributes, in spec order.
 pub(crate) type Values = Vec<Option<String>>;
 
 pub(crate) fn values_of(node: &Node, spreads: &[Spread]) -> Values {
     spreads.iter().map(|s| value_of(node, &s.attribute).map(|v| v.into_owned())).collect()
 }
 
-/// Copies by value, for each spread.
+/// Replica counts per attribute value, for each spread.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Counts(Vec<BTreeMap<String, u64>>);
 
@@ -36,15 +36,15 @@ impl Counts {
     }
 }
 
-/// A copy in thousandths, so that a share of a copy still counts.
+/// Fixed-point scale for replica counts, so that fractions are not lost.
 const SCALE: u64 = 1000;
-/// No copy should be there.
+/// Load of a value that should get no replicas.
 const NEVER: u64 = u64::MAX;
 
-/// How even it is to place into each of the `live` buckets, those with a node that can take the copy.
+/// Returns the spread score of each `live` bucket, that is, each bucket with a feasible node.
 ///
-/// For each spread the load of a value is its copies divided by its share; the least loaded value gets 1000, others
-/// less, a node without the attribute 0. Several spreads count alike.
+/// For each spread, a value's load is its replica count divided by its share. The least loaded value scores 1000,
+/// others less, and a node without the attribute 0. Several spreads have equal weight.
 pub(crate) fn evenness(spreads: &[Spread], counts: &Counts, live: &[&Values]) -> Vec<u32> {
     if spreads.is_empty() {
         return vec![FULL; live.len()];
@@ -53,7 +53,7 @@ pub(crate) fn evenness(spreads: &[Spread], counts: &Counts, live: &[&Values]) ->
     for (n, (spread, counts)) in spreads.iter().zip(&counts.0).enumerate() {
         let named: u64 = spread.targets.iter().map(|(_, share)| u64::from(*share)).sum();
         let target = |value: &str| spread.targets.iter().find(|(known, _)| known == value).map(|(_, share)| u64::from(*share));
-        // Values without a share of their own divide what is left.
+        // Values without an explicit target split the remaining share.
         let mut others: Vec<&str> = live.iter().filter_map(|v| v[n].as_deref()).filter(|v| target(v).is_none()).collect();
         others.sort_unstable();
         others.dedup();

@@ -1,4 +1,4 @@
-//! Placement over nodes and copies made up directly, without a control plane around them.
+//! Scheduler tests on directly constructed nodes and allocations, without a control plane.
 #![allow(clippy::unwrap_used)]
 
 mod properties;
@@ -29,7 +29,7 @@ pub(super) fn node_id(n: usize) -> NodeId {
     NodeId(Uuid::from_u128(100 + n as u128))
 }
 
-/// A spec of few lines.
+/// Parses a minimal spec with these extra lines.
 pub(super) fn spec(lines: &str) -> WorkloadSpec {
     let context = Context { default_project: Some(name("shop")), base_dir: "/".into(), environment: None };
     let text = format!("name = \"web\"\nrun = \"x\"\n{lines}\n");
@@ -106,7 +106,7 @@ impl Cluster {
         AllocId(Uuid::from_u128(self.ids))
     }
 
-    /// Puts a copy on a node, whether it fits or not.
+    /// Adds an allocation to a node without checking that it fits.
     pub fn put(&mut self, workload: &str, spec: &WorkloadSpec, node: NodeId) -> AllocId {
         self.release(workload, spec);
         let id = self.next_id();
@@ -150,7 +150,7 @@ impl Cluster {
         Ask { key, spec, alloc: self.next_id(), troubled: &[] }
     }
 
-    /// Places copies one after another in one view; the nodes, by number.
+    /// Places replicas one after another in one view, and returns their node numbers.
     pub fn place(&mut self, workload: &str, spec: &WorkloadSpec, copies: usize) -> Vec<usize> {
         let key = key(workload);
         let ids: Vec<AllocId> = (0..copies).map(|_| self.next_id()).collect();
@@ -238,7 +238,7 @@ fn a_quota_holds_for_the_environment_and_for_the_project() {
     assert_eq!(cluster.refusal(&web, 0), "quota of shop/dev: asks for 1 copies, 0 left");
     let why = why_nowhere(&cluster.state, &key("web"), &web, NOW).unwrap();
     assert_eq!(why.to_string(), "quota of shop/dev: asks for 1 copies, 0 left");
-    // Another environment is under the project's quota only.
+    // Another environment is subject only to the project's quota.
     let prod = WorkloadKey { environment: name("prod"), ..key("web") };
     assert_eq!(fits(&cluster.state, node_id(0), &prod, &web, None, NOW), Ok(()));
     let three = spec("cpu = 3");
@@ -258,9 +258,9 @@ fn copies_spread_evenly_or_by_the_shares_asked_for() {
     assert_eq!(placed(&mut cluster, "cpu = 0.1\nspread = [\"label.zone\"]", 9), [3, 3, 3]);
     assert_eq!(placed(&mut cluster, "cpu = 0.1\nspread = [\"label.zone a 70%, b 30%\"]", 10), [7, 3, 0]);
     assert_eq!(placed(&mut cluster, "cpu = 0.1\nspread = [\"label.zone a 50%\"]", 8), [4, 2, 2]);
-    // A zone that cannot take more is no reason to wait.
+    // An infeasible zone does not block placement.
     assert_eq!(placed(&mut cluster, "cpu = 0.1\nspread = [\"label.zone\"]\nconstraints = [\"label.zone != c\"]", 6), [3, 3, 0]);
-    // Two datacentres with room in both.
+    // Two datacentres, both with capacity.
     let mut two = Cluster::with(4, |n, facts| {
         facts.labels.insert("dc".into(), ["x", "y"][usize::from(n > 0)].into());
     });
@@ -365,13 +365,13 @@ fn the_fewest_and_lowest_give_way_and_never_one_close_in_priority() {
     assert_eq!(both.len(), 2);
     assert_eq!(displaced(&mut cluster, "cpu = 4\npriority = 54"), Room::None, "45 is within ten points of 54");
     assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 29"), Room::None, "nobody is ten points below");
-    // One larger copy rather than two small ones.
+    // One large victim is preferred over two small ones.
     let mut cluster = Cluster::new(1);
     cluster.put("s1", &spec("cpu = 1\npriority = 10"), node_id(0));
     cluster.put("s2", &spec("cpu = 1\npriority = 10"), node_id(0));
     let large = cluster.put("large", &spec("cpu = 2\npriority = 30"), node_id(0));
     assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 90"), Room::Displace(vec![large]));
-    // What is on its way out is waited for.
+    // An allocation that is already stopping is awaited.
     cluster.state.change_alloc(large, |a| a.run = false);
     assert_eq!(displaced(&mut cluster, "cpu = 2\npriority = 90"), Room::Coming);
     assert_eq!(displaced(&mut cluster, "cpu = 8\npriority = 90"), Room::None, "more than the node has");

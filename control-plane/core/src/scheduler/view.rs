@@ -1,4 +1,4 @@
-//! The nodes with what is taken of them, following a batch of placements as it is made.
+//! The scheduler's view of the nodes and their allocated resources, updated as placements are made.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::score::Score;
 use super::{constraint, device};
 use crate::state::{Alloc, Node, QuotaKey, Release, State, VolumeKey};
 
-/// What one placement asks for.
+/// A request to place one allocation.
 #[derive(Debug, Clone, Copy)]
 pub struct Ask<'a> {
     pub key: &'a WorkloadKey,
     pub spec: &'a WorkloadSpec,
     pub alloc: AllocId,
-    /// Nodes where a copy of the slot could not run lately.
+    /// Nodes to avoid because an allocation of the slot recently failed there.
     pub troubled: &'a [NodeId],
 }
 
-/// A node as one row of the answer to "why there?".
+/// One node's entry in a placement explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Judged {
     pub node: NodeId,
@@ -37,25 +37,27 @@ pub(super) struct Row<'a> {
     pub id: NodeId,
     pub node: &'a Node,
     pub taken: Arc<Taken>,
-    /// Nodes of one class have one number.
+    /// Index of the node's class.
     pub class: usize,
-    /// What will be taken once displaced copies have ended and those they gave way to are there; unset: nothing of the kind.
+    /// The totals after preempted allocations have ended and their preemptors are placed. `None` if no preemption is
+    /// pending.
     pub promised: Option<Box<Taken>>,
 }
 
+/// The cluster's nodes with the placements made so far in one plan.
 pub struct View<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
-    /// In the order of their ids: ties go to the lowest.
+    /// Sorted by ID, so ties go to the lowest ID.
     pub(super) rows: Vec<Row<'a>>,
     classes: usize,
-    /// The workload placed last; most plans place many copies of one.
+    /// Cached scores for the last workload, since most plans place many replicas of one workload.
     batch: Option<Batch>,
-    /// Where copies were placed since the state was read.
+    /// The nodes that received placements since the state was read.
     placed: BTreeMap<WorkloadKey, Vec<usize>>,
-    /// What they reserve, and copies that others give way to.
+    /// Resources reserved by those placements and by pending preemptors, per project and environment.
     reserved: BTreeMap<Name, BTreeMap<Name, Usage>>,
-    /// The volumes they have: who, and whether they are shared.
+    /// The volumes they claim, each with its workload and whether it is shared.
     volumes: BTreeMap<VolumeKey, (WorkloadKey, bool)>,
 }
 
@@ -88,7 +90,7 @@ impl<'a> View<'a> {
         self.batch.as_ref()
     }
 
-    /// What is reserved under a quota, with what this view has placed.
+    /// Returns the usage under a quota, including this view's placements.
     fn used(&self, scope: &QuotaKey) -> Usage {
         let mut sum = quota::usage(self.state, scope);
         for (environment, usage) in self.reserved.get(&scope.project).into_iter().flatten() {
@@ -99,7 +101,8 @@ impl<'a> View<'a> {
         sum
     }
 
-    /// Whether the quotas allow one more copy, and nobody who was placed since the state was read has a volume it wants.
+    /// Checks that the quotas allow one more replica, and that no placement in this view has claimed one of its
+    /// volumes.
     pub(super) fn allowed(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Result<(), Refusal> {
         quota::within(self.state, key, spec, |scope| self.used(scope))?;
         for (volume, shares) in fit::volumes_held(key, spec) {
@@ -110,7 +113,7 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// One more copy is there, or others give way to it.
+    /// Reserves quota and volumes for a replica that was placed or is preempting others.
     pub(super) fn reserve(&mut self, ask: &Ask<'_>) {
         if !self.state.quotas.is_empty() {
             let of_project = self.reserved.entry(ask.key.project.clone()).or_default();
@@ -121,7 +124,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Chooses a node and ports for one more copy and takes them, or nothing when no node can.
+    /// Chooses and reserves a node and ports for one more replica. Returns `None` if no node fits.
     pub fn place(&mut self, ask: Ask<'_>) -> Option<(NodeId, Vec<(String, u16)>)> {
         self.allowed(ask.key, ask.spec).ok()?;
         self.batch(ask.key, ask.spec);
@@ -130,12 +133,12 @@ impl<'a> View<'a> {
         Some((self.rows[at].id, ports))
     }
 
-    /// Whether one more copy would find a place.
+    /// Returns whether one more replica could be placed.
     pub fn could_place(&mut self, ask: Ask<'_>) -> bool {
         self.allowed(ask.key, ask.spec).is_ok() && self.batch(ask.key, ask.spec).has_room()
     }
 
-    /// Takes one more copy on a certain node, for what runs once on each. Gives its ports.
+    /// Places a replica on a specific node and returns its ports. Used for daemons.
     pub fn place_on(&mut self, node: NodeId, ask: Ask<'_>) -> Result<Vec<(String, u16)>, Refusal> {
         self.allowed(ask.key, ask.spec)?;
         let at = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| Refusal::NodeDown)?;
@@ -163,7 +166,7 @@ impl<'a> View<'a> {
         Some(ports)
     }
 
-    /// What is promised of a node changed.
+    /// Sets a node's totals after a pending preemption.
     pub(super) fn promise(&mut self, at: usize, taken: Taken) {
         self.rows[at].promised = Some(Box::new(taken));
         if let Some(batch) = &mut self.batch {
@@ -171,8 +174,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether `spec` would fit once `old` has stopped: on its node; or elsewhere, if it is to leave that one and a full quota is what
-    /// keeps its successor from starting beside it.
+    /// Returns whether `spec` would fit once `old` has stopped. Normally this checks the node of `old`. If `old` is
+    /// migrating and only a full quota blocks its replacement, it checks the other nodes.
     pub fn fits_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
         let has_room = |row: &Row<'_>, taken: &Taken| fit::has_room(row.node, taken, spec, None, self.now).is_ok();
         if old.migrate && self.allowed(&old.key, spec).is_err() {
@@ -182,13 +185,13 @@ impl<'a> View<'a> {
         self.instead(old, old_release, spec).is_some_and(|row| has_room(row, &row.taken.without(old, &old_release.spec)))
     }
 
-    /// The node of `old`, if nothing there but its room may speak against `spec` once that has stopped.
+    /// Returns the node of `old` if `spec` passes every check there except capacity once `old` has stopped.
     pub(super) fn instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> Option<&Row<'a>> {
         let row = &self.rows[self.rows.binary_search_by_key(&old.node, |row| row.id).ok()?];
         (self.allowed_instead(old, old_release, spec) && self.is_open(row, old, spec)).then_some(row)
     }
 
-    /// Whether quotas leave room for `spec` once `old` has stopped.
+    /// Returns whether the quotas allow `spec` once `old` has stopped.
     fn allowed_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
         let given_back = Usage::of(Some(&old_release.spec));
         let used = |scope: &QuotaKey| {
@@ -199,7 +202,7 @@ impl<'a> View<'a> {
         quota::within(self.state, &old.key, spec, used).is_ok()
     }
 
-    /// Whether nothing but the room there speaks against `spec` on a node, without `old`.
+    /// Returns whether `spec` passes every check on a node except capacity, ignoring `old`.
     fn is_open(&self, row: &Row<'_>, old: &Alloc, spec: &WorkloadSpec) -> bool {
         let another = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_room();
         fit::volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
@@ -208,7 +211,7 @@ impl<'a> View<'a> {
             && constraint::suits(row.node, spec).is_ok()
     }
 
-    /// Every node with its score or its refusal, best first.
+    /// Returns every node with its score or the reason why it is infeasible, best first.
     pub fn judge(&mut self, ask: Ask<'_>) -> Vec<Judged> {
         let allowed = self.allowed(ask.key, ask.spec);
         let (state, now) = (self.state, self.now);

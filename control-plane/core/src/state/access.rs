@@ -1,4 +1,4 @@
-//! People and programs: who they are, what they may do, and what proves it. Secrets are here as hashes only.
+//! Stored users, roles, role bindings and credentials. Credentials are stored only as hashes or encrypted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,58 +14,58 @@ pub const USERS_MAX: usize = 10_000;
 pub const ROLES_MAX: usize = 200;
 pub const BINDINGS_MAX: usize = 20_000;
 pub const KEYS_MAX: usize = 10_000;
-/// Live API keys of one user.
+/// Maximum number of live API keys per user.
 pub const KEYS_PER_USER_MAX: usize = 100;
-/// Sessions of one user; a further one ends the one unused for longest.
+/// Maximum number of sessions per user. A new one evicts the least recently used.
 pub const SESSIONS_PER_USER_MAX: usize = 50;
-/// Groups an identity provider may say somebody is in.
+/// Maximum number of groups that an identity provider may assign to a user.
 pub const GROUPS_MAX: usize = 200;
-/// Longest label, group, address or client's name that is stored.
+/// Maximum stored length of a label, group, address or client name.
 pub const TEXT_MAX: usize = 200;
-/// Places an API key may be limited to.
+/// Maximum number of scopes that an API key can be restricted to.
 pub const KEY_PLACES_MAX: usize = 100;
-/// Networks one key is limited to.
+/// Maximum number of networks that an API key can be restricted to.
 pub const KEY_NETWORKS_MAX: usize = 100;
-/// For so long the refresh token before the present one may come once more, if the present one has not been used: its answer
-/// was lost on the way. After that it was copied, and the session ends.
+/// For this long, the previous refresh token is accepted again if the current one is unused, since the response may
+/// have been lost. A later reuse means that the token was stolen, and ends the session.
 pub const REFRESH_AGAIN: Span = Span::secs(30);
-/// Identity providers.
+/// Maximum number of identity providers.
 pub const PROVIDERS_MAX: usize = 100;
-/// Programs let in by somebody that have not come for their session yet.
+/// Maximum number of approved client logins whose session has not been claimed yet.
 pub const ADMISSIONS_MAX: usize = 1000;
-/// Those that one user has let in; of more the oldest go, so that nobody takes all the room there is.
+/// Maximum number of pending logins per user. The oldest are evicted, so that one user cannot fill the table.
 pub const ADMISSIONS_PER_USER_MAX: usize = 10;
-/// Whom a provider vouches for logs in there again after this, so that who has left is out.
+/// Federated users must log in at their provider again after this long, so that users removed there lose access.
 pub const VOUCHED_FOR: Span = Span::secs(7 * 24 * 3600);
-/// So long a program may take to come for it.
+/// Time a client has to claim an approved login.
 pub const ADMISSION_TTL: Span = Span::secs(5 * 60);
-/// Signing keys kept: the one in use, and those whose last tokens may still be on their way.
+/// Number of signing keys kept: the current one, and older ones whose tokens may still be valid.
 pub const SIGNING_KEYS_KEPT: usize = 3;
 
-/// The tables of this module.
+/// The access control tables.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Access {
     pub users: OrdMap<UserName, Arc<User>>,
-    /// Roles beside those that there always are.
+    /// Custom roles. The built-in roles are not stored.
     pub roles: OrdMap<Name, Arc<Role>>,
-    /// Who has which role where, and since when.
+    /// Role bindings with their creation times.
     pub bindings: OrdMap<Binding, Timestamp>,
     pub keys: OrdMap<KeyId, Arc<ApiKey>>,
     pub sessions: OrdMap<SessionId, Arc<Session>>,
-    /// What access tokens are signed with; the newest is last.
+    /// Keys that sign access tokens, newest last.
     pub signing: Vec<Arc<SigningKey>>,
-    /// The same for tokens by which copies prove who they are elsewhere. Others read what is public of them, and keep it for a while.
+    /// Keys that sign workload identity tokens. Other systems fetch and cache their public parts.
     #[serde(default)]
     pub vouching: Vec<Arc<SigningKey>>,
-    /// Who signs those, as others know this cluster: an https:// URL. Unset: `optimus:` and its id.
+    /// Issuer of workload identity tokens, as an `https://` URL. Defaults to `optimus:` followed by the cluster ID.
     #[serde(default)]
     pub issuer: Option<String>,
-    /// Who else may say who somebody is.
+    /// External identity providers.
     pub providers: OrdMap<Name, Arc<Provider>>,
-    /// Programs that somebody lets in as themselves, by the hash of what each will come with.
+    /// Client logins that a user has approved, keyed by the hash of the secret that the client will present.
     pub admissions: OrdMap<Vec<u8>, Admission>,
-    /// The index at which what anybody may do changed last.
+    /// Index of the last change to any permission.
     pub changed: u64,
 }
 
@@ -81,21 +81,21 @@ impl Access {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct User {
-    /// Unset: cannot log in with a password.
+    /// `None` if the user cannot log in with a password.
     #[serde(default)]
     pub password: Option<PasswordHash>,
     #[serde(default)]
     pub disabled: bool,
-    /// Those an identity provider named at the last log-in.
+    /// Groups reported by the identity provider at the last login.
     #[serde(default)]
     pub groups: BTreeSet<String>,
-    /// Issuer and subject: whom an identity provider vouches for under this name.
+    /// Issuer and subject of the federated identity linked to this user.
     #[serde(default)]
     pub identity: Option<(String, String)>,
     pub created_at: Timestamp,
 }
 
-/// What argon2id made of a password, and how.
+/// An Argon2id password hash with its parameters.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     pub memory_kib: u32,
@@ -113,14 +113,15 @@ impl std::fmt::Debug for PasswordHash {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// By name, so that a server that does not know one yet can read the rest.
+    /// Permission names, so that a server can still read the role if it does not know one of them.
     pub permissions: BTreeSet<String>,
 }
 
+/// The principal of a role binding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     User(UserName),
-    /// Everybody whom the identity provider says is in it.
+    /// All users whom the identity provider reports as members of the group.
     Group(String),
 }
 
@@ -133,6 +134,7 @@ impl std::fmt::Display for Subject {
     }
 }
 
+/// A role binding, which grants a role to a subject within a scope.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Binding {
     pub subject: Subject,
@@ -147,52 +149,53 @@ impl std::fmt::Display for Binding {
     }
 }
 
-/// Acts for its user, with no more than the user may do.
+/// An API key. It acts on behalf of its user, with at most that user's permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {
     pub user: UserName,
-    /// What people call it.
+    /// Display name.
     pub label: String,
     /// SHA-256 of its secret part.
     pub secret_hash: Vec<u8>,
-    /// Unset: all that its user may do.
+    /// `None` grants all of the user's permissions.
     #[serde(default)]
     pub permissions: Option<BTreeSet<String>>,
-    /// Empty: wherever its user may.
+    /// Scopes that the key is restricted to. Empty means no restriction.
     #[serde(default)]
     pub places: Vec<Scope>,
-    /// Empty: taken from anywhere.
+    /// Networks from which the key is accepted. Empty means any network.
     #[serde(default)]
     pub networks: Vec<Network>,
     pub created_at: Timestamp,
     #[serde(default)]
     pub expires_at: Option<Timestamp>,
-    /// To the hour.
+    /// Time of last use, accurate to an hour.
     #[serde(default)]
     pub used_at: Option<Timestamp>,
 }
 
-/// Somebody logged in.
+/// A login session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     pub user: UserName,
-    /// In a browser, by a cookie that stays the same. Else by refresh tokens that are good once.
+    /// A browser session uses a fixed cookie. Other sessions use single-use refresh tokens.
     pub browser: bool,
-    /// SHA-256 of the part that all its refresh tokens share: who knows it has held one of them.
+    /// SHA-256 of the part shared by all of the session's refresh tokens. Knowing that part proves past possession of
+    /// one of them.
     #[serde(default)]
     pub family_hash: Vec<u8>,
-    /// SHA-256 of the secret that is good now.
+    /// SHA-256 of the currently valid secret.
     pub secret_hash: Vec<u8>,
-    /// That of the one before, and when it was replaced.
+    /// Hash of the previous secret, and when it was replaced.
     #[serde(default)]
     pub before: Option<(Vec<u8>, Timestamp)>,
     pub created_at: Timestamp,
     pub used_at: Timestamp,
     pub expires_at: Timestamp,
-    /// Going on makes it no longer than this.
+    /// Hard limit beyond which refreshing cannot extend the session.
     #[serde(default)]
     pub ends: Option<Timestamp>,
-    /// Where it was opened from, and with what.
+    /// Address from which the session was opened. `client` names the program.
     pub address: String,
     #[serde(default)]
     pub client: String,
@@ -201,57 +204,59 @@ pub struct Session {
 /// An Ed25519 key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey {
-    /// What tokens call it.
+    /// Key ID, as named in tokens.
     pub id: String,
     pub public: Vec<u8>,
-    /// Sealed with the root key.
+    /// Encrypted with the root key.
     pub seed_sealed: Vec<u8>,
     pub created_at: Timestamp,
 }
 
-/// An identity provider (OpenID Connect), and what its word means here.
+/// An OpenID Connect identity provider and the mapping of its claims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provider {
-    /// What people call it.
+    /// Display name.
     pub label: String,
-    /// `https://login.example.com/realms/staff`
+    /// Issuer URL, such as `https://login.example.com/realms/staff`.
     pub issuer: String,
     pub client_id: String,
-    /// Unset: it knows us by PKCE alone.
+    /// Client secret. `None` for a public client that uses only PKCE.
     #[serde(default)]
     pub secret: Option<Arc<SecretVersion>>,
-    /// Asked for beside `openid`.
+    /// OAuth scopes requested in addition to `openid`.
     pub scopes: BTreeSet<String>,
-    /// The claim that becomes a user's name, and that with their groups.
+    /// The claim that provides the user name. `groups_claim` provides the groups.
     pub name_claim: String,
     pub groups_claim: String,
-    /// Only those are let in of whom all of these are said.
+    /// Claims that a token must all have, with these values.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
-    /// The CA that vouches for it; unset: those the host trusts.
+    /// CA certificate for the provider's TLS. `None` uses the host's trust store.
     #[serde(default)]
     pub ca_pem: Option<String>,
-    /// Unset: people log in with it. Else programs do that come with a token of its, as this user.
+    /// If set, programs that present the provider's tokens act as this user. Otherwise users log in through the
+    /// provider.
     #[serde(default)]
     pub acts_as: Option<UserName>,
     pub changed_at: Timestamp,
 }
 
 impl Provider {
-    /// What its secret is sealed as. No secret of a workload has a space in its name.
+    /// Returns the key under which the client secret is encrypted. It cannot collide with a workload's secret, whose
+    /// name has no spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
         SecretKey { vault: VaultKey::of_the_cluster(), name: format!("identity provider {name}") }
     }
 }
 
-/// Somebody has let a program in.
+/// A client login that a user has approved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     pub user: UserName,
     pub at: Timestamp,
 }
 
-/// One change of the tables of this module.
+/// One change to the access control tables.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AccessChange {
     AddUser {
@@ -261,7 +266,7 @@ pub enum AccessChange {
     RemoveUser {
         name: UserName,
     },
-    /// What is given; with another password all sessions but `keep` end.
+    /// Updates the given fields. A new password ends all of the user's sessions except `keep`.
     SetUser {
         name: UserName,
         password: Option<PasswordHash>,
@@ -288,7 +293,8 @@ pub enum AccessChange {
         id: SessionId,
         session: Session,
     },
-    /// Replaces the secret `presented` by `next`; hashes all. One of the same family that is no longer good ends the session.
+    /// Rotates a refresh token from `presented` to `next`; all values are hashes. Presenting an outdated token of the
+    /// same family ends the session.
     Refresh {
         id: SessionId,
         family: Vec<u8>,
@@ -299,51 +305,53 @@ pub enum AccessChange {
     EndSession {
         id: SessionId,
     },
-    /// Those that were used.
+    /// Updates the last-use time of these keys and sessions.
     Used {
         keys: Vec<KeyId>,
         sessions: Vec<SessionId>,
     },
-    /// `after`: the newest key its maker knew. Somebody else may have been quicker.
+    /// Adds a signing key, unless another was added after `after`, the newest key that the proposer knew.
     AddSigningKey {
         key: SigningKey,
         after: Option<String>,
-        /// It is for tokens of copies.
+        /// The key signs workload identity tokens.
         #[serde(default)]
         vouches: bool,
     },
-    /// Somebody came with an identity provider's word.
+    /// Creates or updates a user after a login through an identity provider.
     Vouched {
         name: UserName,
         issuer: String,
         subject: String,
         groups: BTreeSet<String>,
     },
-    /// Without a secret it keeps the one it has, as long as the issuer is the same: no other host is sent it.
+    /// Creates or updates a provider. Without a new secret, the old one is kept only if the issuer is unchanged, so
+    /// that it is never sent to another host.
     SetProvider {
         name: Name,
         provider: Provider,
-        /// The key that the secret is sealed with.
+        /// The data key that encrypts the secret.
         vault: Option<Vault>,
     },
     RemoveProvider {
         name: Name,
     },
-    /// Whoever comes with what has this hash gets a session of `user`, once and soon.
+    /// Approves a client login. The client that presents the secret with this hash gets one session as `user`, within a
+    /// short time.
     Admit {
         hash: Vec<u8>,
         user: UserName,
     },
-    /// Somebody has come with it.
+    /// Claims an approved login and opens its session.
     OpenAdmitted {
         hash: Vec<u8>,
         id: SessionId,
         session: Session,
     },
-    /// Takes the place of all there are: what they signed is worth nothing from now on.
+    /// Replaces all signing keys, which invalidates every token they signed.
     ReplaceSigningKeys {
         key: SigningKey,
-        /// For tokens of copies.
+        /// The key for workload identity tokens.
         vouching: SigningKey,
     },
     SetIssuer {
@@ -351,7 +359,7 @@ pub enum AccessChange {
     },
 }
 
-/// Why a change was refused.
+/// The reason why an [`AccessChange`] was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AccessRefusal {
     #[error("there is no user {0}")]
@@ -379,7 +387,7 @@ pub enum AccessRefusal {
 }
 
 impl AccessRefusal {
-    /// Whether it is about something that is not there.
+    /// Returns whether the error is about an object that does not exist.
     pub fn is_missing(&self) -> bool {
         use AccessRefusal::*;
         matches!(self, NoSuchUser(_) | NoSuchRole(_) | NoSuchBinding(_) | NoSuchKey(_) | NoSuchSession(_) | NoSuchProvider(_))

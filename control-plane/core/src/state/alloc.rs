@@ -1,4 +1,4 @@
-//! What follows from a copy's row alone.
+//! Predicates and names derived from a single allocation row.
 
 use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::spec::WorkloadSpec;
@@ -6,39 +6,41 @@ use optimus_common::spec::WorkloadSpec;
 use super::Alloc;
 
 impl Alloc {
-    /// It should not run and does not: only its record is left.
+    /// Returns whether the allocation should not run and has stopped, so that only its record remains.
     pub fn has_ended(&self) -> bool {
         !self.run && self.phase().is_terminal()
     }
-    /// Its share of the node is its own. What an agent reported as over it never starts again, told to stop or not.
+    /// Returns whether the allocation still holds resources on its node. An agent never restarts an allocation that it
+    /// has reported as terminal, even if no stop was requested.
     pub fn holds_room(&self) -> bool {
         !self.phase().is_terminal()
     }
     pub fn phase(&self) -> Phase {
         self.status.as_ref().map_or(Phase::Pending, |s| s.phase)
     }
-    /// It runs a release command, once, and is none of the workload's copies.
+    /// Returns whether the allocation runs a release command rather than a replica.
     pub fn is_release_step(&self) -> bool {
         self.index == RELEASE_SLOT
     }
-    /// A release command is never ready: nothing is to be sent to it.
+    /// Returns whether the allocation can receive traffic. A release command never can.
     pub fn is_ready(&self) -> bool {
         !self.is_release_step() && self.status.as_ref().is_some_and(|s| s.ready && s.phase == Phase::Running)
     }
-    /// It runs, but not with the limits of `spec`: its agent has not changed them yet, or cannot.
+    /// Returns whether the allocation runs with other limits than those of `spec`, because its agent has not applied
+    /// them yet or cannot.
     pub fn awaits_limits(&self, spec: &WorkloadSpec) -> bool {
         let told = self.status.as_ref().filter(|s| s.phase == Phase::Running).and_then(|s| s.limits);
         told.is_some_and(|limits| limits != spec.resources)
     }
-    /// It is on its way out: to be stopped once nobody asks it any more, or to move to another node.
+    /// Returns whether the allocation is draining its traffic or is marked for migration.
     pub fn is_leaving(&self) -> bool {
         self.migrate || self.draining_since.is_some()
     }
-    /// `web-0`, `web-release`
+    /// Returns the short name, such as `web-0` or `web-release`.
     pub fn name(&self) -> String {
         format!("{}-{}", self.key.workload, self.slot_name())
     }
-    /// `shop/prod/web-0`
+    /// Returns the full name, such as `shop/prod/web-0`.
     pub fn subject(&self) -> String {
         format!("{}-{}", self.key, self.slot_name())
     }

@@ -1,8 +1,9 @@
-//! Answers kept, so that a retry has one effect.
+//! Stored results of requests, so that a retry takes effect only once.
 //!
-//! A request has an id of one of two kinds. Where its client gave a key (`Idempotency-Key`), it may come again for a day, at any
-//! server: to forget one early would break that promise, so who has used up their room is told so. All others are repeated
-//! by our own servers only, and within seconds: of them the oldest go.
+//! There are two kinds of request ID. A request with an `Idempotency-Key` may be retried for a day, at any server.
+//! Evicting its result early would break that guarantee, so a sender that exceeds its limit gets an error instead. All
+//! other requests are retried only by the servers themselves, within seconds, so the oldest of their results are
+//! evicted.
 
 use std::sync::Arc;
 
@@ -12,34 +13,34 @@ use optimus_common::{Span, Timestamp};
 use super::{Answered, Applied, State};
 use crate::ahead::is_ahead;
 
-/// Requests without a key whose answers are kept.
+/// Number of results kept for requests without an idempotency key.
 pub const REQUESTS_KEPT: usize = 10_000;
-/// Answers kept for the keys of one sender. That of a deploy counts for each of its workloads.
+/// Maximum number of results kept for one sender's idempotency keys. A deploy's result also counts once per workload.
 pub const KEYED_OF_SENDER_MAX: u64 = 50_000;
-/// Answers kept for keys of everybody.
+/// Maximum number of results kept for the idempotency keys of all senders.
 pub const KEYED_MAX: usize = 200_000;
-/// Answers are kept this long for retries.
+/// Time for which results are kept for retries.
 pub const REQUEST_KEPT_FOR: Span = Span::secs(24 * 3600);
 
-/// What the ids of all requests with keys of one sender begin with.
+/// The prefix shared by the IDs of all of a sender's keyed requests.
 pub(super) type Sender = [u8; 6];
 
-/// The id of a request that came with a key: the same on every server, and another for each sender.
+/// Derives the request ID from an idempotency key. The ID is the same on every server and differs between senders.
 pub fn keyed_id(sender: &str, key: &str) -> RequestId {
     let mut bytes = [0u8; 16];
     bytes[..6].copy_from_slice(&blake3::derive_key("optimus 2026-12-22 senders of keys", sender.as_bytes())[..6]);
-    // No sender's name holds a NUL.
+    // A sender's name never contains a NUL.
     bytes[6..].copy_from_slice(&blake3::derive_key("optimus 2026-12-22 keys of requests", format!("{sender}\0{key}").as_bytes())[..10]);
     RequestId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
 }
 
-/// Who sent it, if it came with a key.
+/// Returns the sender prefix if the ID was derived from an idempotency key.
 pub(super) fn sender(id: RequestId) -> Option<Sender> {
     let bytes = id.0.as_bytes();
     (id.0.get_version_num() == 8).then(|| [bytes[0], bytes[1], bytes[2], bytes[3], bytes[4], bytes[5]])
 }
 
-/// How much room an answer takes.
+/// Returns how much a result counts toward its sender's limit.
 pub(super) fn weight(answer: &Applied) -> u64 {
     match answer {
         Applied::Deployed { deployments, unchanged, .. } => 1 + (deployments.len() + unchanged.len()) as u64,
@@ -48,7 +49,7 @@ pub(super) fn weight(answer: &Applied) -> u64 {
 }
 
 impl State {
-    /// Whether the answer to one more request can be kept as long as was promised.
+    /// Returns whether one more result can be kept for the guaranteed time.
     pub(super) fn can_keep_answer(&self, id: RequestId) -> bool {
         let held = sender(id).map(|sender| self.indexes.keyed_of.get(&sender).copied().unwrap_or_default());
         held.is_none_or(|held| held < KEYED_OF_SENDER_MAX && self.indexes.keyed.len() < KEYED_MAX)
@@ -59,8 +60,8 @@ impl State {
         self.requests.insert(id, Arc::new(answered));
     }
 
-    /// Forgets answers that nobody asks for any more, and the oldest of those over the number kept. Of the oldest that a clock far ahead
-    /// has dated nobody knows when their day is over: they go while there is no room for `next`.
+    /// Evicts expired results, and the oldest unkeyed ones over the limit. The expiry of a result with a far-future
+    /// timestamp is unknown, so it is evicted only while there is no space for `next`.
     pub(super) fn trim_answers(&mut self, at: Timestamp, next: Option<RequestId>) {
         for keyed in [false, true] {
             loop {

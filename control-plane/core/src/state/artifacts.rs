@@ -1,7 +1,8 @@
-//! Artifacts: what they are named, how large they are, and which servers hold them. The files themselves are never here.
+//! Artifact metadata: digests, sizes and the servers that hold each file. The files themselves are not part of the
+//! state.
 //!
-//! An artifact is **stored** once most servers hold it, and can then be deployed. It is kept while a release that is
-//! kept names it, and for a while after; [`garbage`] says what may go.
+//! An artifact is **stored** once a majority of the servers hold it, and can then be deployed. It is kept while a
+//! stored release refers to it, and for a while afterwards. [`collectable_artifacts`] lists those that can be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,75 +14,75 @@ use super::State;
 use crate::ahead::is_ahead;
 
 pub const ARTIFACTS_MAX: usize = 20_000;
-/// An artifact that nothing names is kept so long at least: it may be about to be deployed.
+/// Minimum time for which an unreferenced artifact is kept, since it may be about to be deployed.
 pub const UNNAMED_FOR: Span = Span::secs(3600);
-/// And so long at most.
+/// Maximum time for which an unreferenced artifact is kept.
 pub const UNNAMED_FOR_MAX: Span = Span::secs(14 * 24 * 3600);
-/// What those that nothing names may take together: the next build may want them.
+/// Total size of the unreferenced artifacts that are kept as a cache for later builds.
 pub const UNNAMED_BYTES: Bytes = Bytes::mib(10 * 1024);
-/// Most artifacts dropped by one command.
+/// Maximum number of artifacts dropped by one command.
 pub const DROPPED_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Artifact {
-    /// Of its file.
+    /// Size of the file.
     pub size: Bytes,
-    /// Servers that hold it, flushed to their disks.
+    /// Servers that have flushed the file to disk.
     pub holders: BTreeSet<u64>,
     pub created_at: Timestamp,
-    /// When it was last deployed, or was the answer to a build.
+    /// Time at which the artifact was last deployed or returned as a build result.
     pub used_at: Timestamp,
-    /// Unset: a source, packed by a person's client.
+    /// The build that produced the artifact. `None` for a source archive uploaded by a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_of: Option<MadeOf>,
 }
 
-/// What a build made an artifact of.
+/// The inputs from which a build produced an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeOf {
     pub source: Digest,
     /// Digest of the plan.
     pub plan: Digest,
-    /// Versions of the tools it was made with.
+    /// Versions of the build tools.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tools: BTreeMap<String, String>,
 }
 
-/// What happened to artifacts.
+/// A change to the artifact table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArtifactChange {
-    /// A server has the whole file, flushed.
+    /// A server has flushed the complete file to disk.
     Held { digest: Digest, size: Bytes, server: u64, made_of: Option<MadeOf> },
-    /// It has it no longer.
+    /// A server no longer has the file.
     Lost { digest: Digest, server: u64 },
-    /// Nothing needs them. Looked at again when applied.
+    /// Removes unused artifacts. They are checked again when the change is applied.
     Drop { digests: Vec<Digest> },
 }
 
 impl State {
-    /// How many servers must hold an artifact before it counts as stored: most of them.
+    /// Returns how many servers must hold an artifact for it to count as stored: a majority.
     pub fn holders_needed(&self) -> usize {
         self.servers.values().filter(|server| !server.leaving).count() / 2 + 1
     }
 
-    /// It survives the loss of any server but one too many.
+    /// Returns whether a majority of the servers hold the artifact, so that it survives the loss of any minority.
     pub fn is_stored(&self, artifact: &Artifact) -> bool {
-        // A cluster that has just begun has not written down its only server yet.
+        // A new cluster has not recorded its only server yet.
         let counts = |id: &&u64| self.servers.is_empty() || self.servers.get(*id).is_some_and(|server| !server.leaving);
         artifact.holders.iter().filter(counts).count() >= self.holders_needed()
     }
 
-    /// Digests that releases name.
+    /// Returns the digests that releases refer to.
     fn named_artifacts(&self) -> BTreeSet<Digest> {
         self.releases.values().filter_map(|release| release.spec.artifact).collect()
     }
 }
 
-/// Artifacts that may go: named by nothing, and too old or over what those may take together; the longest unused first.
+/// Returns the unreferenced artifacts that are too old or exceed the size budget, least recently used first.
 pub fn garbage(state: &State, now: Timestamp) -> Vec<Digest> {
     let named = state.named_artifacts();
     let mut unnamed: Vec<_> = state.artifacts.iter().filter(|(digest, _)| !named.contains(digest)).collect();
-    // When a clock was wrong nobody knows, so such a one goes first where there is no room, and otherwise stays.
+    // The age of an artifact with a far-future timestamp is unknown, so only the size budget can evict it.
     let unused = |artifact: &Artifact| match is_ahead(artifact.used_at, now) {
         true => UNNAMED_FOR,
         false => now.since(artifact.used_at),

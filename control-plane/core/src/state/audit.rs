@@ -1,5 +1,5 @@
-//! Who did what: a chain of rows, each of which holds the hash of the one before, so that none can be changed, dropped or
-//! put in between without breaking it.
+//! The audit log, stored as a hash chain. Each row's hash covers the previous hash, so changing, removing or inserting
+//! a row breaks the chain.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,36 +11,36 @@ use serde::{Deserialize, Serialize};
 use super::Refusal;
 use super::told::{Named, Told};
 
-/// Rows kept here. Who needs them for longer exports them in time; the chain goes on over those that are gone.
+/// Number of rows kept in the state. Export them for longer retention; the chain continues across evicted rows.
 pub const AUDIT_KEPT: usize = 10_000;
-/// Longest text of a row.
+/// Maximum length of each text in a row.
 const TEXT_MAX: usize = 500;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Audit {
-    /// By number, from 1 on without a gap.
+    /// Rows by number, counting from 1 without gaps.
     pub rows: OrdMap<u64, Arc<AuditRow>>,
-    /// Number of the newest row, and its hash.
+    /// Number of the newest row. `head` is its hash.
     pub newest: u64,
     pub head: Vec<u8>,
 }
 
-/// Who asked for something.
+/// The principal and request behind an audited action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
-    /// `user ana`, `root@host-1`, `admin token`.
+    /// The principal, such as `user ana`, `root@host-1` or `admin token`.
     pub who: String,
-    /// The API key or session it was done with.
+    /// The API key or session that was used.
     #[serde(default)]
     pub by: Option<String>,
     pub address: String,
-    /// The operation of the API: `scale_workload`.
+    /// The API operation, such as `scale_workload`.
     pub verb: String,
-    /// What it was done to: a path.
+    /// The request path.
     pub object: String,
     pub request: String,
-    /// The trace it was a part of (W3C).
+    /// The request's W3C trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
 }
@@ -49,27 +49,28 @@ pub struct Actor {
 pub struct AuditEntry {
     pub at: Timestamp,
     pub actor: Actor,
-    /// What the path leaves open.
+    /// The subject of the action, if the path does not identify it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named: Option<Named>,
     pub result: AuditResult,
-    /// How it was and how it is.
+    /// The object before and after the action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<(Told, Told)>,
-    /// So often in a row; attempts that were denied are counted together.
+    /// Number of consecutive occurrences. Denied attempts are counted together.
     pub times: u32,
 }
 
-/// Values, not words: all servers must come to the same hash, also when one words a refusal differently.
+/// The outcome of an audited action. It stores values rather than messages, so that all servers compute the same hash
+/// even if they word an error differently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditResult {
     Done,
     Unchanged,
-    /// The state did not allow it.
+    /// The state machine rejected the command.
     Refused(Refusal),
-    /// The actor may not do it, or is not known.
+    /// The actor is not authenticated or lacks the permission.
     Denied(String),
-    /// It changed nothing in the replicated state, or was not committed; the API's status.
+    /// The request changed no replicated state, or was not committed. Holds the HTTP status.
     Answered(u16),
 }
 
@@ -88,14 +89,14 @@ impl fmt::Display for AuditResult {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRow {
     pub entry: AuditEntry,
-    /// Of this row and the hash before it.
+    /// Hash of this row and the previous hash.
     pub hash: Vec<u8>,
 }
 
-/// The hash of a row: of its number, what it says and the hash of the row before.
+/// Computes a row's hash from the previous hash, the row's number and its entry.
 pub fn chain(before: &[u8], number: u64, entry: &AuditEntry) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new_derive_key("optimus 2026-12-17 audit row");
-    // Its length goes first, so that nothing can move from one part to the other.
+    // The length prefix keeps the boundaries between the parts unambiguous.
     hasher.update(&(before.len() as u64).to_be_bytes()).update(before).update(&number.to_be_bytes()).update(&codec::to_msgpack(entry));
     hasher.finalize().as_bytes().to_vec()
 }
@@ -122,7 +123,7 @@ impl Audit {
         }
     }
 
-    /// The first row that does not fit what is before it. The oldest one kept is taken at its word.
+    /// Returns the first row that breaks the chain. The oldest stored row cannot be verified and is trusted.
     pub fn broken_at(&self) -> Option<u64> {
         let mut before: Option<(u64, &[u8])> = None;
         for (number, row) in &self.rows {
@@ -137,7 +138,7 @@ impl Audit {
     }
 }
 
-/// Cuts a text to `most` bytes, between two characters.
+/// Truncates a text to at most `max_bytes`, at a character boundary.
 pub(crate) fn cut(text: &mut String, most: usize) {
     if text.len() > most {
         let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);

@@ -1,83 +1,83 @@
-//! Replacing the cluster's certificate authority while everybody keeps working.
+//! Rotation of the cluster's certificate authority (CA) without downtime.
 //!
 //! ```text
 //!            RotateCa                 every server, and every node that is up, trusts the new CA
 //!   (none) ───────────▶ announce ─────────────────────────────────────────────────────────────▶ sign
 //!    ▲ ▲                │ the old CA signs                                   the new CA signs    │
-//!    │ └────────────────┘ aborted by a person, or not done within an hour                        │
+//!    │ └────────────────┘ aborted by an operator, or not done within an hour                     │
 //!    └───────────────────────────────────────────────────────────────────────────────────────────┘
-//!      retire: nobody holds a certificate of the old CA any more, and everybody trusts the new one;
-//!      or the overlap is over, and those who do are away
+//!      retire: no member holds a certificate of the old CA, and all trust the new one;
+//!      or the overlap is over and the remaining nodes are down
 //! ```
-//! Who trusts what, and whose signature each certificate bears, is told by the holder itself: an answer that was lost on
-//! its way has changed nothing at the other end. Once the new CA signs, servers also show its certificate signed by the
-//! old one, and go on doing so until the next rotation: a node that was away all the time still knows its servers again,
-//! and they know it by its key.
+//! Each member reports which CA it trusts and which CA signed its certificate, because a response that was lost has
+//! changed nothing on the member. Once the new CA signs, servers also present its cross certificate, signed by the old
+//! CA, until the next rotation. A node that was offline for the whole rotation can therefore still verify the servers,
+//! and they recognize the node by its key.
 
 use optimus_common::{NodeId, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::tables::{Cluster, State};
 
-/// Names of those waited for that are written out.
+/// Maximum number of pending members listed by name.
 const NAMED_MAX: usize = 5;
-/// How long the new CA may wait for servers and nodes that are up to trust it, before the rotation is given up: nothing
-/// has changed for anyone by then.
+/// Time that servers and live nodes have to trust the new CA before the rotation is aborted. Nothing has changed for
+/// any member by then.
 pub const ANNOUNCE_MAX: Span = Span(3_600_000);
-/// How long both CAs are trusted at most, unless the operator says otherwise. Within it a node that was away notices nothing.
+/// Default maximum time for which both CAs are trusted. A node that returns within it is unaffected.
 pub const OVERLAP_DEFAULT: Span = Span(7 * 24 * 3_600_000);
-/// Bounds of what the operator may say.
+/// Lower and upper bound for a configured overlap.
 pub const OVERLAP: (Span, Span) = (Span(60_000), Span(90 * 24 * 3_600_000));
 
-/// The certificate authorities of a cluster beside the one that signs.
+/// The cluster's CA state, apart from the certificate and key of the signing CA.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Authorities {
-    /// Number of the CA that signs; the founder's is 0.
+    /// Number of the signing CA. The first CA is 0.
     pub signing: u32,
-    /// The highest number ever taken. That of a CA that was given up is not given again: somebody may have told that he
-    /// trusts it. Another root key takes one, too.
+    /// The highest number used so far. The number of an aborted CA is not reused, because a member may have reported
+    /// trusting it. Replacing the root key also uses up a number.
     pub newest: u32,
-    /// Grows with each change of what is trusted.
+    /// Incremented whenever the trust bundle changes.
     pub steps: u64,
-    /// [`Rewrap::root_key`] of the root key that seals the CA's key; empty for the first one.
+    /// The [`Rewrap::root_key`] of the root key that encrypts the CA's key. Empty for the first root key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub root_key: Vec<u8>,
-    /// Name and key of the CA that signs, certified by the one before; empty for the founder's. DER.
+    /// Cross certificate (DER) of the signing CA, issued by the previous CA. Empty for the first CA.
     pub cross: Vec<u8>,
     pub rotation: Option<Rotation>,
 }
 
-/// A change of the CA that is under way.
+/// A CA rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// Number of the new CA.
     pub number: u32,
-    /// Number of the old one.
+    /// Number of the old CA.
     pub from: u32,
     pub phase: RotationPhase,
-    /// The CA that does not sign: the new one while it is announced, the old one afterwards. DER.
+    /// Certificate (DER) of the CA that does not sign: the new one during the announcement, the old one afterwards.
     pub certificate: Vec<u8>,
-    /// Private key of the new CA while it is announced, sealed with the root key; empty afterwards.
+    /// Private key of the new CA during the announcement, encrypted with the root key. Empty afterwards.
     pub key_sealed: Vec<u8>,
-    /// The new CA's name and key, certified by the old one, while it is announced; empty afterwards. DER.
+    /// Cross certificate (DER) of the new CA, issued by the old one, during the announcement. Empty afterwards.
     pub cross: Vec<u8>,
-    /// How long both are trusted at most once the new one signs.
+    /// Maximum time for which both CAs are trusted once the new one signs.
     pub overlap: Span,
     pub started_at: Timestamp,
     /// When the phase began.
     pub phase_at: Timestamp,
-    /// How long the phase has lasted, as the leaders counted it. No wall clock decides: one that is a day ahead would end
-    /// an overlap, and while no server runs, no node can come back.
+    /// Duration of the phase as measured by the leaders. Wall clocks are not used: one that is a day ahead would end an
+    /// overlap, and time during which no server runs must not count because no node can return then.
     #[serde(default)]
     pub waited: Span,
-    /// A person has said that this phase need not wait for nodes.
+    /// An operator has forced this phase to proceed without waiting for nodes.
     #[serde(default)]
     pub force: bool,
 }
 
 impl Rotation {
-    /// How long the phase may last. What happens then, [`judge_rotation`] says.
+    /// Returns the time limit of the current phase. [`evaluate_rotation`] decides what happens when it is reached.
     pub fn limit(&self) -> Span {
         match self.phase {
             RotationPhase::Announce => ANNOUNCE_MAX,
@@ -85,7 +85,7 @@ impl Rotation {
         }
     }
 
-    /// What is left of [`Self::limit`]; 0 when it is over.
+    /// Returns the remaining part of [`Self::limit`], or 0 if it has been reached.
     pub fn left(&self) -> Span {
         Span(self.limit().0.saturating_sub(self.waited.0))
     }
@@ -94,28 +94,28 @@ impl Rotation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RotationPhase {
-    /// The new CA is made known; the old one signs.
+    /// The new CA is being distributed, and the old one signs.
     Announce,
     /// The new CA signs; the old one is still trusted.
     Sign,
 }
 
-/// The CA's key under another root key, which some servers hold already.
+/// A root key replacement: the CA's key and the data keys, encrypted with a new root key that servers already hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewrap {
-    /// [`Authorities::steps`] as of which the key was sealed.
+    /// The value of [`CaRotationState::steps`] when the key was encrypted.
     pub steps: u64,
-    /// Tells the new root key from others; says nothing of it.
+    /// Identifies the new root key without revealing it.
     pub root_key: Vec<u8>,
     pub ca_key_sealed: Vec<u8>,
-    /// The servers that hold it on their disks.
+    /// The servers that have stored the new root key on disk.
     pub holders: Vec<u64>,
-    /// The keys of all environments that have secrets: whose, which, and sealed with it.
+    /// The data key of each environment with secrets: its scope, its ID, and the key encrypted with the new root key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vaults: Vec<(super::VaultKey, Vec<u8>, Vec<u8>)>,
 }
 
-/// Who tells of itself.
+/// A server or node that reports its own status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Member {
     Server(u64),
@@ -123,18 +123,19 @@ pub enum Member {
 }
 
 impl Cluster {
-    /// Certificates of all CAs trusted at the moment, the one that signs first. DER.
+    /// Returns the certificates (DER) of all trusted CAs, the signing one first.
     pub fn roots(&self) -> Vec<&[u8]> {
         let other = self.authorities.rotation.iter().map(|r| r.certificate.as_slice());
         std::iter::once(self.ca_certificate.as_slice()).chain(other).collect()
     }
 
-    /// Grows with each step of each rotation. A state that is still being replayed is behind what the server knew before.
+    /// Returns a counter that increases with each rotation step. It shows whether a state that is being replayed is
+    /// behind what the server knew before.
     pub fn ca_progress(&self) -> u64 {
         self.authorities.steps
     }
 
-    /// Numbers of the oldest and the newest CA trusted at the moment.
+    /// Returns the numbers of the oldest and the newest trusted CA.
     pub fn trusted(&self) -> (u32, u32) {
         match &self.authorities.rotation {
             None => (self.authorities.signing, self.authorities.signing),
@@ -142,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Number of the CA with this certificate, if it is trusted.
+    /// Returns the number of the trusted CA whose certificate matches, if any.
     pub fn number_of(&self, same: impl Fn(&[u8]) -> bool) -> Option<u32> {
         let Authorities { signing, rotation, .. } = &self.authorities;
         if same(&self.ca_certificate) {
@@ -156,26 +157,26 @@ impl Cluster {
     }
 }
 
-/// What a rotation should do next.
+/// The next step of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RotationVerdict {
-    /// None is under way.
+    /// No rotation is in progress.
     Idle,
-    /// The phase is over, also for those left out.
+    /// The phase is complete, and these members are left behind.
     Advance(Left),
-    /// The announcement has taken too long because of these; all stays as it was.
+    /// The announcement timed out waiting for these members, so the old CA stays.
     GiveUp(Left),
     Wait(Left),
 }
 
-/// Who has not done its part of the phase yet.
+/// The members that have not completed the current phase.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Left {
     pub servers: Vec<u64>,
     pub nodes: Vec<NodeId>,
 }
 
-/// Judges the rotation under way. The leader asks before it proposes a step, and `apply` asks again.
+/// Decides the next step of the rotation. The leader calls this before proposing a step, and `apply` calls it again.
 pub fn judge_rotation(state: &State) -> RotationVerdict {
     let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return RotationVerdict::Idle };
     let new = rotation.number;
@@ -186,18 +187,18 @@ pub fn judge_rotation(state: &State) -> RotationVerdict {
     });
     let nodes = state.nodes.values().filter(|row| match rotation.phase {
         RotationPhase::Announce => row.up && row.ca_trusted < new,
-        // Also those that are down, but for the ones a rotation before this has left out: they are past waiting for.
+        // Nodes that are down count too, except those that an earlier rotation already left behind.
         RotationPhase::Sign => (row.ca_trusted < new || row.ca_signer < new) && (row.up || row.ca_trusted >= rotation.from),
     });
     let left = Left { servers: servers.map(|row| row.id).collect(), nodes: nodes.map(|row| row.id).collect() };
     let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(|row| row.up);
     let nodes_hold = match rotation.phase {
         _ if rotation.force => false,
-        // Whoever is here is not shut out by a date: it has a reason that a person should know.
+        // A node that is up is not locked out by a timeout. It has a problem that an operator should see.
         RotationPhase::Sign if late => left.nodes.iter().any(is_up),
         _ => !left.nodes.is_empty(),
     };
-    // A server left out could not come back to its own cluster: it is waited for, or removed by a person.
+    // A server that was left behind could not rejoin, so wait for it or for an operator to remove it.
     if left.servers.is_empty() && !nodes_hold && !state.servers.is_empty() {
         return RotationVerdict::Advance(left);
     }
@@ -208,7 +209,7 @@ pub fn judge_rotation(state: &State) -> RotationVerdict {
     }
 }
 
-/// Whom the rotation under way waits for, in sentences.
+/// Describes the members that the rotation is waiting for.
 pub fn rotation_waits_for(state: &State) -> Vec<String> {
     let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return vec![] };
     match judge_rotation(state) {
@@ -234,10 +235,10 @@ fn sentences(state: &State, phase: RotationPhase, left: &Left) -> Vec<String> {
     out
 }
 
-/// How far the rotation under way is, what it waits for and until when, in a sentence.
+/// Describes the rotation's phase, pending members and remaining time in one sentence.
 pub fn explain_rotation(state: &State) -> Option<String> {
     let rotation = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
-    // To the minute: the leader counts no finer.
+    // Round up to minutes, the resolution at which the leader measures.
     let left = match rotation.left() {
         Span(0) => None,
         Span(left) => Some(Span(left.div_ceil(60_000) * 60_000)),
@@ -257,17 +258,17 @@ pub fn explain_rotation(state: &State) -> Option<String> {
     })
 }
 
-/// Why the announcement was given up.
+/// Describes why the announcement was aborted.
 pub(crate) fn explain_giving_up(state: &State, left: &Left) -> String {
     sentences(state, RotationPhase::Announce, left).join("; ")
 }
 
-/// Names of nodes, for people.
+/// Returns the display names of nodes.
 pub(crate) fn names(state: &State, nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(|id| state.nodes.get(id).map_or_else(|| id.to_string(), |row| row.facts.name.clone())).collect()
 }
 
-/// `2 nodes still hold certificates of the old CA: host-3, host-7`
+/// Formats a sentence such as `2 nodes still hold certificates of the old CA: host-3, host-7`.
 pub(crate) fn sentence(kind: &str, (one, many): (&str, &str), names: Vec<String>) -> String {
     let count = names.len();
     let more = if count > NAMED_MAX { format!(" and {} more", count - NAMED_MAX) } else { String::new() };

@@ -1,4 +1,4 @@
-//! Backups of workloads' data: what was made, what is under way, and the keys of the repositories, sealed.
+//! Stored backup state: recovery points, backup runs and encrypted repository keys.
 
 use std::sync::Arc;
 
@@ -10,31 +10,33 @@ use serde::{Deserialize, Serialize};
 
 use super::{Trigger, scheduled_run_id};
 
-/// Workloads whose backups are known.
+/// Maximum number of workloads with backup state.
 pub const BACKUPS_MAX: usize = 100_000;
-/// Ended runs kept of each workload.
+/// Number of ended runs kept per workload.
 pub const BACKUP_RUNS_KEPT: usize = 20;
-/// Backups of one workload. The oldest are removed before there are so many; beyond it they are forgotten whatever the policy says.
+/// Maximum number of recovery points per workload. Retention normally removes the oldest earlier; beyond this limit
+/// they are dropped regardless of the policy.
 pub const POINTS_MAX: usize = 5000;
-/// Repositories of one workload whose size is remembered.
+/// Maximum number of repositories per workload whose size is recorded.
 pub const REPOSITORIES_MAX: usize = 8;
-/// Passwords of before that are remembered. A repository that was not written to for longer opens with the recovery key.
+/// Number of previous repository passwords kept. A repository that still uses an older one can be opened with the
+/// recovery key.
 pub const FORMER_KEYS_MAX: usize = 8;
-/// Longest text an agent gives for people.
+/// Maximum length of a message from an agent.
 pub const SAID_MAX: usize = 512;
 
-/// What is known of one workload.
+/// The backup state of one workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackupRow {
-    /// Index at which it began: a workload may take the name of one that is gone.
+    /// Index at which the row was created. It distinguishes a new workload from a removed one with the same name.
     #[serde(default)]
     pub born: u64,
     /// Number of the newest run.
     pub newest: u64,
-    /// Release whose schedule `next` follows.
+    /// The release whose schedule `next` follows.
     #[serde(default)]
     pub armed_release: u64,
-    /// Every instant up to this one has been decided: none of them is ever started again.
+    /// All scheduled times up to this one have been decided and are never started again.
     #[serde(default)]
     pub decided: Timestamp,
     #[serde(default)]
@@ -42,45 +44,46 @@ pub struct BackupRow {
     /// Oldest first.
     #[serde(default)]
     pub runs: Vec<Arc<BackupRun>>,
-    /// Oldest first, by when they were told to us: the clocks of hosts differ.
+    /// Oldest first, ordered by when they were reported because node clocks differ.
     #[serde(default)]
     pub points: Vec<Arc<RecoveryPoint>>,
-    /// Backups that nobody wants any more, until their data is gone as well; at most [`POINTS_MAX`].
+    /// Deleted backups whose data has not been freed yet; at most [`POINTS_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub let_go: Vec<LetGo>,
-    /// The repositories its backups went to, as they were then; at most [`REPOSITORIES_MAX`].
+    /// The last known usage of each repository; at most [`REPOSITORIES_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<Arc<RepositoryUse>>,
-    /// Restores in place, oldest first.
+    /// In-place restores, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
-    /// The newest backup that was restored on trial.
+    /// The newest backup that passed a restore drill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<Proof>,
-    /// When one was last tried in each place, whatever came of it.
+    /// The last restore drill in each destination, whatever its result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drilled: Vec<Seen>,
-    /// The part of the data that was read last in each place.
+    /// The last part of the data that was checked in each destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checked: Vec<Seen>,
-    /// The newest backup is older than its policy wants it to be.
+    /// The newest backup is older than the policy's RPO.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
-    /// The log of its database lacks more than its policy allows.
+    /// Set while more of the WAL is unarchived than the policy allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsaved: Option<Unsaved>,
 }
 
-/// A backup that somebody let go.
+/// A backup that a user has deleted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LetGo {
     pub point: Arc<RecoveryPoint>,
-    /// When it was removed from its repository, which still holds its data. Unset: it was not yet.
+    /// Time at which the snapshot was removed from its repository, which still holds its data. `None` if it has not
+    /// been removed yet.
     #[serde(default)]
     pub removed_at: Option<Timestamp>,
 }
 
-/// What a repository took when something was last written to it for a workload.
+/// The usage of a repository at the workload's last write to it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RepositoryUse {
     pub node: NodeId,
@@ -90,30 +93,31 @@ pub struct RepositoryUse {
     pub at: Timestamp,
 }
 
-/// The data went back to an earlier moment: what came between is no past of what is there now.
+/// An in-place restore to an earlier time. Backups made between `to` and `at` are not part of the current data's
+/// history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewind {
     pub to: Timestamp,
     pub at: Timestamp,
 }
 
-/// A backup was restored on trial, and all of it was there.
+/// The result of a successful restore drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     pub snapshot: String,
-    /// The moment its data is of.
+    /// The point in time that the backup captured.
     pub of: Timestamp,
     pub at: Timestamp,
     /// How long the restore took.
     pub took: Span,
-    /// A command of the workload looked at it.
+    /// The workload's check command verified the data.
     pub checked: bool,
 }
 
-/// A look at the backups in one place.
+/// The last drill or check in one destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// The place of the copies; unset: that of the originals.
+    /// The secondary destination, or `None` for the primary one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
     pub at: Timestamp,
@@ -124,34 +128,34 @@ pub struct Seen {
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryPoint {
-    /// Id of the snapshot in the repository, as restic shows it.
+    /// Snapshot ID in the repository, as restic shows it.
     pub snapshot: String,
-    /// The moment the data is of, by the node's clock.
+    /// The point in time captured, by the node's clock.
     pub at: Timestamp,
-    /// When it was told, by the leader's: what keeps and forgets goes by this one.
+    /// Time at which the backup was reported, by the leader's clock. Retention uses this time.
     pub known_at: Timestamp,
     pub node: NodeId,
-    /// Where the repository is, as the policy had it; unset: in the agent's own directory.
+    /// The destination from the policy. `None` means the agent's own directory.
     #[serde(default)]
     pub to: Option<String>,
     pub volumes: Vec<Name>,
-    /// Of that node, by their whole paths.
+    /// Absolute paths of the directories backed up on that node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
     pub files: u64,
     pub bytes: u64,
-    /// What it added to the repository.
+    /// Bytes that this backup added to the repository.
     pub stored_bytes: u64,
-    /// How long the workload stood still.
+    /// How long the workload was frozen.
     #[serde(default)]
     pub frozen: Option<Span>,
-    /// Files that could not be read, and may be missing.
+    /// Number of files that could not be read and may be missing.
     #[serde(default, skip_serializing_if = "is_none")]
     pub missed: u64,
-    /// The log of the database goes on from it.
+    /// This is a base backup that the archived WAL continues from.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
-    /// The snapshot it is a copy of, in another place.
+    /// ID of the original snapshot, if this is a copy in a secondary destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
 }
@@ -161,53 +165,53 @@ fn is_none(files: &u64) -> bool {
 }
 
 impl RecoveryPoint {
-    /// The place, if it is a copy.
+    /// Returns the destination if this point is a copy.
     pub fn copies_in(&self) -> Option<&str> {
         self.copy_of.as_ref().and(self.to.as_deref())
     }
-    /// The backup that it is, or is a copy of.
+    /// Returns the ID of the original snapshot, which is this point's own ID unless it is a copy.
     pub fn original(&self) -> &str {
         self.copy_of.as_ref().unwrap_or(&self.snapshot)
     }
-    /// Tells repositories of one environment apart: the node that has it, if it is on one's disks, and the place.
+    /// Identifies the repository within an environment: its node, if it is on a local disk, and its destination.
     pub fn repository(&self) -> (Option<NodeId>, Option<String>) {
         (Place::is_local(self.to.as_deref()).then_some(self.node), self.to.clone())
     }
-    /// Whether both are in the same repository.
+    /// Returns whether both points are in the same repository.
     pub fn is_with(&self, other: &RecoveryPoint) -> bool {
         self.repository() == other.repository()
     }
 }
 
-/// Something that is done with the backups of a workload, one after the other.
+/// One backup task of a workload. A workload's runs execute one at a time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupRun {
     pub id: RunId,
-    /// Counts the runs of the workload from 1.
+    /// Sequence number within the workload, starting at 1.
     pub number: u64,
     pub task: BackupTask,
     pub trigger: Trigger,
     pub phase: BackupPhase,
     #[serde(default)]
     pub node: Option<NodeId>,
-    /// The workload was stopped for it, and is started when it is over.
+    /// The workload was stopped for this run and is started again afterwards.
     #[serde(default)]
     pub stopped: bool,
-    /// The deployment by which the workload starts on what was restored.
+    /// The deployment that starts the workload on the restored data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<DeploymentId>,
-    /// Why the workload did not start on it: what was there before is put back.
+    /// The reason why the workload failed to start on the restored data. If set, the previous data is being put back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
-    /// Nobody wants it any more; its agent is told so.
+    /// The run was cancelled, and its agent is asked to stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub called_off: bool,
     pub created_at: Timestamp,
-    /// When its phase began.
+    /// Start time of the current phase.
     pub since: Timestamp,
     #[serde(default)]
     pub ended_at: Option<Timestamp>,
-    /// What came of it, or why nothing did, for people.
+    /// Human-readable result or error.
     #[serde(default)]
     pub said: String,
 }
@@ -216,7 +220,7 @@ pub struct BackupRun {
 #[serde(rename_all = "snake_case")]
 pub enum BackupTask {
     Backup,
-    /// Backs up directories of a node that are no workload's.
+    /// Backs up directories of a node that belong to no workload.
     Save {
         node: NodeId,
         directories: Vec<String>,
@@ -226,35 +230,35 @@ pub enum BackupTask {
         #[serde(default)]
         paths: Vec<String>,
         in_place: bool,
-        /// The database goes on by its log, to this moment.
+        /// Replays the WAL up to this time (point-in-time recovery).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         until: Option<Timestamp>,
-        /// Beside, in this environment of the project; unset: the workload's own.
+        /// For a side-by-side restore, the target environment in the project. Defaults to the workload's own.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         into: Option<Name>,
-        /// Beside, on this node; unset: the one that made the backup.
+        /// For a side-by-side restore, the target node. Defaults to the node that made the backup.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         on: Option<NodeId>,
     },
-    /// Also reads the `part`th of so many parts of the data.
+    /// Checks a repository. With `part = (n, total)`, also reads the nth part of its data.
     Check {
         #[serde(default)]
         part: Option<(u32, u32)>,
-        /// Of copies, in this place.
+        /// The secondary destination to check, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         copies_in: Option<String>,
     },
     Forget {
         snapshots: Vec<String>,
-        /// They are copies, in this place.
+        /// The secondary destination, if the snapshots are copies.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         copies_in: Option<String>,
     },
-    /// Copies what is not there yet to another place.
+    /// Replicates missing backups to a secondary destination.
     Copy {
         to: String,
     },
-    /// Restores a backup on trial.
+    /// Runs a restore drill.
     Drill {
         snapshot: String,
     },
@@ -273,11 +277,16 @@ impl BackupTask {
     }
 }
 
+/// The phase of a backup run.
+///
 /// ```text
 ///   Waiting ──► Working ─────────────► Succeeded, Failed, or Cancelled
-///      │          ▲ └───► Starting ──────┘    a restore in place: the workload's copies end first, and start on what was restored;
-///      └─► Stopping ◄────────┘                if they do not become ready, what was there before is put back. Some backups stop them, too
+///      │          ▲ └───► Starting ──────┘
+///      └─► Stopping ◄────────┘
 /// ```
+///
+/// An in-place restore first stops the workload's replicas, then starts them on the restored data. If they do not
+/// become ready, the previous data is put back. Some backups also stop the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupPhase {
@@ -287,7 +296,7 @@ pub enum BackupPhase {
     Starting,
     Succeeded,
     Failed,
-    /// Somebody called it off before it was done.
+    /// A user cancelled the run before it finished.
     Cancelled,
 }
 
@@ -298,33 +307,36 @@ impl BackupPhase {
 }
 
 impl BackupRun {
-    /// Not once what was restored is in its place, and not what puts back what was there before.
+    /// Returns whether the run can be cancelled. It cannot once the restored data is in place, or while the previous
+    /// data is being put back.
     pub fn may_be_called_off(&self) -> bool {
         matches!(self.phase, BackupPhase::Waiting | BackupPhase::Stopping | BackupPhase::Working) && self.undo.is_none()
     }
 }
 
-/// One decision. Each is looked at again when it is applied. It is on its way and never kept, so its size does not matter.
+/// One change to a workload's backup state, validated again when it is applied. Steps are short-lived, so their size
+/// does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BackupStep {
-    /// From now on the schedule of `release` counts.
+    /// Activates the schedule of `release`.
     Arm { release: u64, decided: Timestamp, next: Option<Timestamp> },
-    /// The instant `at` has come. Not `start`: another run was under way.
+    /// The scheduled time `at` has come. `start` is false if the backup is skipped, for example because another one is
+    /// active.
     Due { at: Timestamp, id: RunId, start: bool, next: Option<Timestamp> },
-    /// Somebody, or the policy, wants something done.
+    /// Queues a task requested by a user or by the policy.
     Ask { id: RunId, task: BackupTask, trigger: Trigger },
-    /// Its turn has come, or the copies have ended.
+    /// Moves a run to its next phase, when its turn has come or the replicas have stopped.
     Enter { number: u64, phase: BackupPhase, node: NodeId },
-    /// What came of it. `start`: the deployment that starts again what was stopped for it.
+    /// Records a run's result. `start` is the ID for the deployment that restarts a stopped workload.
     End { number: u64, outcome: Result<BackupOutcome, String>, start: Option<DeploymentId> },
-    /// Somebody does not want it any more. `start` as before, if it is stopped by now.
+    /// Cancels a run. `start` is used as in `End` if the workload has been stopped.
     Cancel { number: u64, start: DeploymentId },
-    /// Whether the newest backup is older than it may be.
+    /// Records whether the newest backup is older than the RPO.
     Late { late: bool },
-    /// Whether the log of the database lacks more than it may.
+    /// Records whether WAL archiving lags more than the policy allows.
     Log { unsaved: Option<Unsaved> },
-    /// Somebody does not want these backups any more, nor their copies.
+    /// Deletes these backups and their copies.
     LetGo { snapshots: Vec<String> },
 }
 
@@ -333,7 +345,7 @@ pub struct BackupOutcome {
     pub said: String,
     #[serde(default)]
     pub point: Option<RecoveryPoint>,
-    /// What was copied. `known_at` is that of the original.
+    /// The copies that were made. Each has the `known_at` of its original.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<RecoveryPoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -342,53 +354,56 @@ pub struct BackupOutcome {
     pub proof: Option<Proof>,
 }
 
-/// The password of repositories, sealed.
+/// An encrypted repository password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupKey {
     pub sealed: Vec<u8>,
     pub created_at: Timestamp,
-    /// Those before it, newest first: a repository takes the new one when it is next written to.
+    /// Previous passwords, newest first. A repository switches to the new password at its next write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<Vec<u8>>,
 }
 
 impl BackupRow {
-    /// The id of the next run that nobody has asked for: one for one wish, and far from any instant of a schedule. Agents know runs by it.
+    /// Returns the ID for the next automatic run. It is deterministic and cannot collide with the ID of a scheduled
+    /// time. Agents identify runs by their ID.
     pub fn next_id(&self, key: &WorkloadKey) -> RunId {
         scheduled_run_id(key, Timestamp(u64::MAX - self.born - self.newest))
     }
     pub fn run(&self, number: u64) -> Option<&Arc<BackupRun>> {
         self.runs.iter().rev().find(|run| run.number == number)
     }
-    /// Those that wait or are under way, oldest first.
+    /// Returns the queued and active runs, oldest first.
     pub fn live(&self) -> impl Iterator<Item = &Arc<BackupRun>> {
         self.runs.iter().filter(|run| !run.phase.is_final())
     }
-    /// Runs that came to nothing as far as we were told. Their agents may have been cut off from us, or killed, when all was done.
+    /// Returns the runs recorded as failed or cancelled. They may in fact have completed, if their agent was
+    /// disconnected or killed just then.
     pub fn lost(&self) -> Vec<RunId> {
         let is_lost = |run: &&Arc<BackupRun>| matches!(run.phase, BackupPhase::Failed | BackupPhase::Cancelled);
         self.runs.iter().filter(is_lost).map(|run| run.id).collect()
     }
-    /// By its whole id, also one that was let go.
+    /// Finds a point by its full ID, including deleted points.
     pub fn known_point(&self, snapshot: &str) -> Option<&Arc<RecoveryPoint>> {
         let let_go = self.let_go.iter().map(|gone| &gone.point);
         self.points.iter().chain(let_go).find(|point| point.snapshot == snapshot)
     }
-    /// Those that are no copies, oldest first.
+    /// Returns the points that are not copies, oldest first.
     pub fn originals(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
         self.points.iter().filter(|point| point.copy_of.is_none())
     }
-    /// The newest whose data is not younger than `at`, and a past of what was there then. Of one with copies, the original.
+    /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
+    /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
         let left = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.known_at <= r.at);
         let before = self.points.iter().filter(|point| point.at <= at && !left(point));
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
-    /// The newest original, or the newest copy in a place.
+    /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {
         self.points.iter().rev().find(|point| point.copies_in() == copies_in)
     }
-    /// By the beginning of its id.
+    /// Finds a point by a unique ID prefix of at least 6 characters.
     pub fn point(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {
         let mut found = self.points.iter().filter(|point| id.len() >= 6 && point.snapshot.starts_with(id));
         found.next().filter(|_| found.next().is_none())

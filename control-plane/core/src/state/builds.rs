@@ -1,8 +1,8 @@
-//! Builds: what is to be made of which source, where that stands, and what came of it.
+//! Stored builds: their inputs, progress and output.
 //!
-//! A release whose spec has a build that was not carried out yet waits for it before its deployment begins. Once it is done the
-//! spec names what was made, and is like any other from then on. The same source and plan in the same project is one build,
-//! whoever asks for it and how often.
+//! A release with an unbuilt spec waits for its build before its deployment starts. When the build succeeds, the spec
+//! is updated to refer to the output and is then like any other. The same source and plan in one project share one
+//! build, however often they are requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,85 +16,85 @@ use serde::{Deserialize, Serialize};
 
 use super::{Deployment, Release, State};
 
-/// Builds that wait or are under way.
+/// Maximum number of queued and running builds.
 pub const BUILDS_LIVE_MAX: usize = 2000;
-/// And all that are remembered.
+/// Number of builds kept, including finished ones.
 pub const BUILDS_KEPT: usize = 4000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Build {
     pub id: BuildId,
-    /// The workload it was first wanted for.
+    /// The workload that first requested the build.
     pub key: WorkloadKey,
     pub source: Digest,
-    /// Where in the source the steps run.
+    /// Working directory of the steps within the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
     pub plan: Arc<BuildPlan>,
-    /// Of the plan, and of whose it is: nobody gets what another project made.
+    /// Digest of the plan and the project, so that projects never share build outputs.
     pub digest: Digest,
-    /// Nodes that can run what comes of it.
+    /// `pool` and `arch` restrict the build to nodes that can run its output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<Name>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arch: Vec<String>,
     pub created_at: Timestamp,
     pub phase: BuildPhase,
-    /// When its phase began.
+    /// Start time of the current phase.
     pub since: Timestamp,
-    /// Where it is, or was last, carried out.
+    /// The node that runs, or last ran, the build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// When it was first given to a node.
+    /// Time at which the build was first assigned to a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// At which of the plan's steps it is; 0: none yet.
+    /// Number of the current step in the plan, or 0 before the first.
     #[serde(default)]
     pub step: u32,
-    /// Nodes it came to nothing on, by no fault of its own.
+    /// Nodes on which an attempt was lost for reasons outside the build.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<NodeId>,
-    /// What it waits for, or why it failed.
+    /// The reason why the build is waiting or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made: Option<Made>,
-    /// Those whose newest deployment waits, or waited, for it.
+    /// Workloads whose newest deployment waits or waited for this build.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub wanted_by: BTreeSet<WorkloadKey>,
 }
 
-/// What a build made.
+/// The output of a successful build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Made {
     pub artifact: Digest,
-    /// Id of the image that is in it.
+    /// ID of the container image in the artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Versions of the tools it was made with.
+    /// Versions of the build tools.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tools: BTreeMap<String, String>,
-    /// Architecture of the node that made it.
+    /// Architecture of the node that ran the build.
     pub arch: String,
 }
 
-/// What happened to a build. Each is looked at again when it is applied.
+/// A change to a build, validated again when it is applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BuildStep {
-    /// Why it still waits.
+    /// Records why the build is still waiting.
     Wait {
         reason: Reason,
     },
-    /// A node shall carry it out.
+    /// Assigns the build to a node.
     Begin {
         node: NodeId,
     },
-    /// The node has come to this step.
+    /// The node has reached this step.
     Reach {
         node: NodeId,
         step: u32,
     },
-    /// It came to nothing there, by no fault of its own: it waits for another node.
+    /// The attempt was lost for reasons outside the build, which now waits for another node.
     Lose {
         node: NodeId,
         why: String,
@@ -108,18 +108,18 @@ pub enum BuildStep {
     Fail {
         reason: Reason,
     },
-    /// Nobody wants it any more, or somebody called it off.
+    /// No deployment needs the build, or a user cancelled it.
     Cancel {
         reason: Reason,
     },
 }
 
-/// Whether a workload runs from something that has yet to be made.
+/// Returns whether a spec still needs a build before it can run.
 pub fn is_unbuilt(spec: &WorkloadSpec) -> bool {
     spec.build.as_ref().is_some_and(|plan| plan.made.is_none()) && spec.artifact.is_some()
 }
 
-/// Names what is asked for: the same plan for the same part of a source, of the same project.
+/// Computes the cache key of a build from its project, source directory and plan.
 pub fn plan_digest(project: &Name, dir: Option<&str>, plan: &BuildPlan) -> Digest {
     let mut hasher = blake3::Hasher::new_derive_key("optimus 2026-12-17 build plan");
     hasher.update(&codec::to_msgpack(&(project, dir, plan)));
@@ -127,7 +127,7 @@ pub fn plan_digest(project: &Name, dir: Option<&str>, plan: &BuildPlan) -> Diges
 }
 
 impl Build {
-    /// The spec of a workload that waited for it, as it is with what was made.
+    /// Returns `spec` updated to run this build's output, or `None` if the build has no output.
     pub fn applied_to(&self, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
         let Made { artifact, image, tools, arch } = self.made.as_ref()?;
         let mut spec = spec.clone();
@@ -142,20 +142,20 @@ impl Build {
 }
 
 impl State {
-    /// The build that made this of this source before, if what it made is still stored.
+    /// Returns an earlier build of the same source and plan whose output is still stored.
     pub(crate) fn built_before(&self, source: Digest, digest: Digest) -> Option<&Arc<Build>> {
         let stored =
             |build: &Build| build.made.as_ref().and_then(|made| self.artifacts.get(&made.artifact)).is_some_and(|a| self.is_stored(a));
         self.builds.values().rev().find(|build| build.source == source && build.digest == digest && stored(build))
     }
 
-    /// What a deployment that has not begun waits for: the build of its release. Unset: it needs none, or has it.
+    /// Returns the build that a held deployment waits for, or `None` if its release needs no build or is already built.
     pub(crate) fn awaited_build(&self, held: &Deployment) -> Option<&Arc<Build>> {
         self.release(&held.key, held.release).filter(|release| is_unbuilt(&release.spec))?;
         self.builds.get(&held.build?)
     }
 
-    /// Whether a deployment still waits for a build.
+    /// Returns whether any deployment still waits for the build.
     pub(crate) fn is_wanted(&self, build: &Build) -> bool {
         let waits = |key: &WorkloadKey| {
             self.workload(key).and_then(|row| self.held_deployment(row)).is_some_and(|held| held.build == Some(build.id))
@@ -163,7 +163,7 @@ impl State {
         build.wanted_by.iter().any(waits)
     }
 
-    /// Takes a release as built, to see what would follow.
+    /// Marks a release as built, for dry runs.
     pub(crate) fn pretend_built(&mut self, key: &WorkloadKey, number: u64) {
         let Some(release) = self.releases.get_mut(&(key.clone(), number)).filter(|release| is_unbuilt(&release.spec)) else { return };
         let release = Arc::make_mut(release);
@@ -174,7 +174,7 @@ impl State {
         }
     }
 
-    /// Why a build is not done, or came to nothing.
+    /// Returns why a build is unfinished or has failed.
     pub fn why(&self, build: &Build) -> Option<Reason> {
         let of = build.plan.steps_shown();
         let working = |node: Option<NodeId>| Reason::Building {
@@ -193,7 +193,7 @@ impl State {
 }
 
 impl Release {
-    /// It runs from something that has yet to be made.
+    /// Returns whether the release still needs a build before it can run.
     pub fn is_unbuilt(&self) -> bool {
         is_unbuilt(&self.spec)
     }

@@ -1,4 +1,6 @@
-//! What may be proposed. Each command fixes everything uncertain: ids, times, ports, resolved defaults.
+//! The commands that can be proposed to the Raft log, and their results.
+//!
+//! A command fixes every nondeterministic input: IDs, times, ports and resolved defaults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,23 +22,23 @@ use crate::deployments::analysis::Sample;
 
 use super::operations::{Due, RunPhase, SkipReason};
 
-/// A command with what makes a retry harmless.
+/// A command with its timestamp and the data that makes a retry idempotent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The proposer's wall clock. State never reads another.
+    /// The proposer's wall clock, the only clock that the state machine uses.
     pub at: Timestamp,
-    /// Set for requests of users: the id, and the digest of the request's body.
+    /// For user requests, the request ID and the digest of the request body.
     #[serde(default)]
     pub request: Option<(RequestId, Vec<u8>)>,
     pub command: Command,
 }
 
-/// Boxing the large ones would save nothing: commands are few and short-lived.
+/// A change to the replicated state. The large variants are not boxed, because commands are few and short-lived.
 #[allow(clippy::large_enum_variant)]
-/// Variants are only ever added at the end, and only proposed once the cluster's version allows.
+/// New variants must be added at the end, and may be proposed only once the cluster version allows them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first command of a cluster. A second one changes nothing.
+    /// Creates the cluster. This is the first command, and a second one changes nothing.
     CreateCluster {
         id: ClusterId,
         ca_certificate: Vec<u8>,
@@ -53,7 +55,7 @@ pub enum Command {
     RevokeToken {
         id: TokenId,
     },
-    /// Uses a token once and admits the node.
+    /// Consumes one use of a join token and admits the node.
     AdmitNode {
         token: TokenId,
         node: NodeId,
@@ -61,7 +63,7 @@ pub enum Command {
         key_fingerprint: Vec<u8>,
         certificate_expires_at: Timestamp,
     },
-    /// A node's agent has connected (or its facts changed).
+    /// A node's agent has connected, or its facts have changed.
     NodeUp {
         node: NodeId,
         facts: NodeFacts,
@@ -74,11 +76,11 @@ pub enum Command {
         key_fingerprint: Vec<u8>,
         expires_at: Timestamp,
     },
-    /// Sets several workloads of one project and environment: all or none.
+    /// Deploys several workloads of one environment atomically.
     Deploy {
         items: Vec<DeployItem>,
     },
-    /// A rolling restart: a new release with the same spec.
+    /// Starts a rolling restart by creating a release with the same spec.
     Restart {
         key: WorkloadKey,
         deployment: DeploymentId,
@@ -88,7 +90,7 @@ pub enum Command {
         copies: u32,
         deployment: DeploymentId,
     },
-    /// Stops all copies; a later deploy or restart starts them again.
+    /// Stops all replicas. A later deploy or restart starts them again.
     StopWorkload {
         key: WorkloadKey,
     },
@@ -97,125 +99,126 @@ pub enum Command {
     },
     /// One batch of the reconciler's decisions.
     Plan(Plan),
-    /// Status changes of one node's agent, batched.
+    /// A batch of status changes from one node's agent.
     Report {
         node: NodeId,
         statuses: Vec<AllocStatus>,
         gone: Vec<AllocId>,
     },
-    /// Uses a token once and admits a server; its id is given here. Without a token: the only server.
+    /// Consumes one use of a join token, admits a server and assigns its ID. Only a cluster's sole server needs no
+    /// token.
     AdmitServer {
         token: Option<TokenId>,
         server: ServerFacts,
         key_fingerprint: Vec<u8>,
     },
-    /// A server has started with other facts than it had.
+    /// A server has started with changed facts.
     ServerUp {
         id: u64,
         server: ServerFacts,
     },
-    /// All servers understand `to` from now on.
+    /// Raises the cluster version to `to`, which all servers support.
     RaiseVersion {
         to: u32,
     },
-    /// A server shall leave: first it loses its vote.
+    /// Starts removing a server. The server first loses its vote.
     RemoveServer {
         id: u64,
     },
-    /// A leaving server has lost its vote: peers no longer accept its key.
+    /// Completes the removal of a server that has lost its vote. Peers then reject its key.
     ForgetServer {
         id: u64,
     },
-    /// Revokes a node: its key is no longer accepted, and its copies count as gone.
+    /// Revokes a node. Its key is rejected, and its allocations count as gone.
     RemoveNode {
         node: NodeId,
     },
-    /// Announces a new CA, number `number`: its certificate, its sealed key, and its key certified by the CA that signs.
+    /// Announces CA `number` with its certificate, its encrypted key and a cross certificate from the signing CA.
     RotateCa {
         number: u32,
         certificate: Vec<u8>,
         key_sealed: Vec<u8>,
         cross: Vec<u8>,
-        /// How long both CAs are trusted at most.
+        /// Maximum time for which both CAs are trusted.
         overlap: Span,
     },
-    /// A restored cluster may go on.
+    /// Lifts the [`RecoveryHold`](super::RecoveryHold) of a restored cluster.
     ResumeCluster,
-    /// The rotation to CA `number` shall not take place. Possible while the old CA signs.
+    /// Aborts the rotation to CA `number`. This is possible only while the old CA signs.
     AbortRotation {
         number: u32,
     },
-    /// The phase the CA rotation is in shall not wait for nodes any longer.
+    /// Lets the current phase of the CA rotation proceed without waiting for nodes.
     ForceRotation,
-    /// The phase `from` of the rotation to CA `number` is over.
+    /// Ends phase `from` of the rotation to CA `number`.
     StepRotation {
         number: u32,
         from: RotationPhase,
     },
-    /// The newest CA that a member trusts, and the one that signed the certificate it holds. It says so itself.
+    /// A member reports the newest CA that it trusts, and the CA that signed its certificate.
     MemberCa {
         member: Member,
         trusted: u32,
         signer: u32,
     },
-    /// So long the phase of the rotation to CA `number` has lasted, by the leaders' monotonic clocks.
+    /// Records how long the phase of the rotation to CA `number` has lasted, by the leaders' monotonic clocks.
     RotationWaited {
         number: u32,
         phase: RotationPhase,
         waited: Span,
     },
-    /// A member's clock has come to differ so much that people should know (milliseconds it is ahead), or no longer does.
+    /// Records that a member's clock is significantly skewed (milliseconds ahead), or is back in sync (`None`).
     MemberClock {
         member: Member,
         skew_ms: Option<i64>,
     },
-    /// What a person asks of a deployment.
+    /// A user's action on a workload's newest deployment.
     Steer {
         key: WorkloadKey,
         act: Steering,
         #[serde(default)]
         why: Option<String>,
-        /// Id of the deployment it starts, if it starts one.
+        /// ID for the new deployment, if the action starts one.
         deployment: DeploymentId,
     },
-    /// [`Command::Deploy`], if none of the workloads changed after a revision.
+    /// Like [`Command::Deploy`], but only if none of the workloads has changed after `revision`.
     DeployIf {
         items: Vec<DeployItem>,
         revision: u64,
     },
-    /// A router has taken on all endpoints up to a generation.
+    /// A router acknowledges all endpoints up to a generation.
     AckEndpoints {
         router: String,
         generation: u64,
     },
-    /// Somebody asks for a run of a job.
+    /// A user requests a run of a job.
     StartRun(RunOrder),
     CancelRun {
         key: WorkloadKey,
         number: u64,
     },
-    /// What the leader decided of the runs of jobs.
+    /// The leader's decisions about job runs.
     RunSteps(Vec<RunStep>),
-    /// What an operator sets of a node.
+    /// An operator changes a node's settings.
     ChangeNode {
         node: NodeId,
         change: NodeChange,
     },
-    /// A draining node holds no copy any more.
+    /// A draining node has no allocations left.
     NodeDrained {
         node: NodeId,
     },
-    /// Sets how much may be moved to even out the nodes.
+    /// Configures rebalancing.
     SetRebalance {
         automatic: bool,
         moves: u32,
         every: Span,
     },
-    /// Flags copies to be moved to even out the nodes, within the budget.
+    /// Marks allocations for migration to rebalance the nodes, within the budget.
     Rebalance {
         moves: Vec<AllocId>,
     },
-    /// Sets what a project, or one of its environments, may take together. What runs already stays.
+    /// Sets the quota of a project or environment. Running replicas are not affected.
     SetQuota {
         key: super::QuotaKey,
         quota: super::Quota,
@@ -229,114 +232,115 @@ pub enum Command {
     RemovePool {
         name: Name,
     },
-    /// A volume is on this node from now on.
+    /// Registers a volume on a node, or moves it there.
     SetVolume {
         volume: super::Volume,
     },
     RemoveVolume {
         key: super::VolumeKey,
     },
-    /// [`Command::AckEndpoints`], with what the router counted since it said so last.
+    /// Like [`Command::AckEndpoints`], with the router's traffic counts since its last report.
     CountTraffic {
         router: String,
         generation: u64,
         counts: Vec<(AllocId, Sample)>,
     },
-    /// Other limits for a service: a release that its copies take on as they run.
+    /// Changes a service's resource limits by creating a release that its replicas adopt in place.
     Resize {
         key: WorkloadKey,
         limits: NewLimits,
-        /// And another number of copies.
+        /// The new replica count, if it changes too.
         #[serde(default)]
         copies: Option<u32>,
         deployment: DeploymentId,
     },
-    /// Another root key takes the place of the present one.
+    /// Replaces the root key.
     Rewrap(super::Rewrap),
-    /// A new version of a secret.
+    /// Adds a new version of a secret.
     SetSecret {
         key: super::SecretKey,
         sealed: Vec<u8>,
-        /// The key it is sealed with: that of the environment, or a new one if that has none yet.
+        /// The data key that encrypts the value: the environment's key, or a new one if it has none yet.
         vault: super::Vault,
     },
     RemoveSecret {
         key: super::SecretKey,
     },
-    /// One that reads events by name has dealt with all up to `seq`.
+    /// A named subscriber acknowledges all events up to `seq`.
     AckEvents {
         subscriber: String,
         seq: u64,
     },
-    /// Somebody goes into a copy: an event says who, and what for.
+    /// Records an event that says who attached to a replica and what they did.
     EnterCopy {
         alloc: AllocId,
         by: String,
         what: String,
     },
-    /// Servers hold other artifacts than before.
+    /// Changes which servers hold which artifacts.
     Artifact(super::ArtifactChange),
-    /// The other command, if the object is still what its sender saw.
+    /// Applies `then` only if the object's ETag still equals `stamp`.
     If {
         row: super::Row,
-        /// None: it must not exist.
+        /// `None` requires that the object does not exist.
         stamp: Option<u64>,
         then: Box<Command>,
     },
-    /// What becomes of the backups of a workload.
+    /// Changes a workload's backup state.
     Backup {
         key: WorkloadKey,
         step: super::BackupStep,
     },
-    /// A key of the repositories of an environment, if it has none; without one, what the recovery key comes to.
+    /// Sets an environment's repository key if it has none. Without an environment, sets the key derived from the
+    /// recovery key.
     SetBackupKey {
         environment: Option<super::VaultKey>,
         sealed: Vec<u8>,
-        /// The key it is sealed with.
+        /// The data key that encrypts `sealed`.
         vault: super::Vault,
-        /// Also if there is one.
+        /// Replace an existing key.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replace: bool,
     },
-    /// Sets the rules of an environment, which is made if there is none.
+    /// Sets an environment's rules, creating the environment if necessary.
     SetEnvironment {
         key: super::EnvironmentKey,
         rules: EnvironmentRules,
-        /// Only if they were last changed at this index; 0: only if there is none.
+        /// Requires that the rules were last changed at this index. 0 requires that the environment does not exist.
         if_revision: Option<u64>,
     },
     RemoveEnvironment {
         key: super::EnvironmentKey,
     },
-    /// [`Command::DeployIf`] of releases of another environment.
+    /// Like [`Command::DeployIf`], for releases promoted from another environment.
     Promote {
         items: Vec<DeployItem>,
-        /// The release that each workload takes.
+        /// The source release of each workload.
         origins: BTreeMap<Name, super::Origin>,
         revision: u64,
     },
-    /// Who may do what.
+    /// Changes users, roles or credentials.
     Access(super::AccessChange),
-    /// A command with who is answerable for it: its row of the audit log comes with the change or not at all.
+    /// Wraps a command with its actor, so that the change and its audit entry are committed atomically.
     Acted {
         by: Box<super::Actor>,
         command: Box<Command>,
     },
-    /// What was denied, or changed nothing here.
+    /// Appends audit entries for requests that were denied or changed no state.
     Audit(Vec<super::AuditEntry>),
-    /// The workload goes on with the newest versions of its secrets. Its copies start anew only if they must.
+    /// Updates a workload to the newest versions of its secrets. Replicas restart only if necessary.
     TakeSecrets {
         key: WorkloadKey,
         deployment: DeploymentId,
     },
-    /// What becomes of a build.
+    /// Changes a build.
     Build {
         id: BuildId,
         step: super::BuildStep,
     },
-    /// Which other programs are told of what happens.
+    /// Changes a webhook.
     Webhook(super::WebhookChange),
-    /// Another host that has the identity of this node was sent away.
+    /// Records that a second host with this node's identity was rejected.
     NodeTwice {
         node: NodeId,
         name: String,
@@ -344,29 +348,29 @@ pub enum Command {
     },
 }
 
-/// What a person may ask of a workload's newest deployment.
+/// An action that a user can take on a workload's newest deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Steering {
-    /// What proved itself takes over.
+    /// Promotes the healthy new release.
     Promote,
-    /// Nothing more is moved; what dies is replaced.
+    /// Stops the rollout. Failed replicas are still replaced.
     Pause,
     Resume,
-    /// Call it off: the release before stays, or comes back.
+    /// Cancels the deployment and keeps or restores the previous release.
     Abort,
-    /// Once more the release that failed.
+    /// Deploys the failed release again.
     Retry,
-    /// Back to a release, or to the one that ran before.
+    /// Rolls back to the given release, or to the previous one.
     RollBack {
         to: Option<u64>,
     },
-    /// Let the deployment begin that is held.
+    /// Approves the held deployment.
     Approve {
         by: String,
     },
 }
 
-/// Limits somebody asks for; unset: as they are.
+/// Requested resource limits. `None` keeps the current value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewLimits {
     #[serde(default)]
@@ -378,7 +382,8 @@ pub struct NewLimits {
 }
 
 impl NewLimits {
-    /// A limit below the request takes it along, and the other way round, where only one was given.
+    /// Applies the limits to `now`. If only one of memory request and limit is given, the other is adjusted so that the
+    /// request does not exceed the limit.
     pub fn of(self, now: Resources) -> Resources {
         let cpu = self.cpu.unwrap_or(now.cpu);
         let (memory_request, memory_limit) = match (self.memory_request, self.memory_limit) {
@@ -390,7 +395,7 @@ impl NewLimits {
     }
 }
 
-/// A run somebody asks for.
+/// A user's request for a job run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunOrder {
     pub key: WorkloadKey,
@@ -401,40 +406,40 @@ pub struct RunOrder {
     pub payload: Option<Arc<Vec<u8>>>,
 }
 
-/// One decision of the leader about the runs of a job. Each is looked at again when it is applied.
+/// One decision of the leader about a job's runs, validated again when it is applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RunStep {
-    /// From now on the schedule of `release` counts; instants up to `decided` are no longer of interest.
+    /// Activates the schedule of `release`. Scheduled times up to `decided` are ignored.
     Arm { key: WorkloadKey, release: u64, decided: Timestamp, next: Option<Due> },
-    /// The instant `due` has come.
+    /// The scheduled time `due` has come.
     Due { key: WorkloadKey, due: Due, start: Result<RunId, SkipReason>, next: Option<Due> },
-    /// The run of a new release.
+    /// Creates the run that a new release triggers.
     Deploy { key: WorkloadKey, release: u64, id: RunId },
-    /// The turn of a run that waits has come.
+    /// Starts a queued run.
     Begin { key: WorkloadKey, number: u64 },
-    /// A copy of it has ended well.
+    /// One of the run's allocations has succeeded.
     Done { key: WorkloadKey, number: u64, alloc: AllocId },
-    /// A try of it has failed; the next may be placed at `retry_at`. Without one the run has failed.
+    /// An attempt has failed. The next one may be placed at `retry_at`; without that, the run has failed.
     Tried { key: WorkloadKey, number: u64, alloc: AllocId, retry_at: Option<Timestamp> },
-    /// It is over for another reason than its copies.
+    /// Ends a run for a reason other than its allocations' results.
     End { key: WorkloadKey, number: u64, phase: RunPhase, reason: Option<Reason> },
 }
 
-/// What an operator sets of a node.
+/// An operator's change to a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum NodeChange {
-    /// Sets labels, or takes away those without a value.
+    /// Sets labels, and removes those whose value is `None`.
     Labels(BTreeMap<String, Option<String>>),
     Pool(Option<Name>),
     Cordon,
-    /// Also ends a drain.
+    /// Also cancels a drain.
     Uncordon,
     Drain {
         deadline: Option<Timestamp>,
         keep_daemons: bool,
     },
     CancelDrain,
-    /// All that is set of it in one step. What is not cordoned is not drained either.
+    /// Replaces all settings at once. Clearing `cordoned` also cancels a drain.
     Set {
         labels: BTreeMap<String, String>,
         pool: Option<Name>,
@@ -442,13 +447,13 @@ pub enum NodeChange {
     },
 }
 
-/// The highest [`Cluster::version`](super::Cluster::version) this build understands.
+/// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
 pub const LEVEL: u32 = 4;
-/// From this version on commands say who is answerable for them.
+/// The cluster version from which commands carry their actor.
 pub const ACTED_SINCE: u32 = 4;
 
 impl Command {
-    /// Whether a person does something by it that the audit log should tell, and not only the machinery that serves him.
+    /// Returns whether the command is a user action that belongs in the audit log, rather than internal bookkeeping.
     pub fn is_a_deed(&self) -> bool {
         if let Command::If { then, .. } = self {
             return then.is_a_deed();
@@ -466,21 +471,22 @@ impl Command {
         )
     }
 
-    /// The cluster version from which on every server decodes this command; before it, none may propose it.
+    /// Returns the lowest cluster version at which every server can decode this command. It must not be proposed
+    /// earlier.
     pub fn level(&self) -> u32 {
         match self {
             Command::AckEvents { .. } | Command::ResumeCluster => 4,
             Command::EnterCopy { .. } | Command::NodeTwice { .. } => 4,
-            // An older server would lose what it does not know.
+            // An older server would drop the fields that it does not know.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| !item.spec.inside.is_default()) => 4,
-            // An older server would start it elsewhere while it still runs.
+            // An older server would start a replacement while the replica is still running.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.placement.exclusive) => 4,
             Command::Artifact(_) | Command::ChangeNode { change: NodeChange::Set { .. }, .. } => 4,
-            // An agent of before would run it in a directory of the node.
+            // An older agent would run the workload in a host directory.
             Command::Deploy { items } if items.iter().any(|item| item.spec.artifact.is_some()) => 4,
             Command::If { then, .. } => then.level().max(4),
             Command::Backup { .. } | Command::SetBackupKey { .. } => 4,
-            // An older server would lose the policy.
+            // An older server would drop the backup policy.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.backup.is_some()) => 4,
             Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
             Command::Steer { act: Steering::Approve { .. }, .. } => 4,
@@ -496,7 +502,7 @@ impl Command {
             | Command::NodeDrained { .. }
             | Command::SetRebalance { .. }
             | Command::Rebalance { .. } => 3,
-            // An older server reads these, but would make something else of them.
+            // An older server can decode these specs, but would misinterpret them.
             Command::Deploy { items } if items.iter().any(|i| i.spec.kind != Kind::Service) => 3,
             Command::RemoveServer { .. } | Command::ForgetServer { .. } | Command::RemoveNode { .. } => 2,
             Command::Rewrap(_) => 3,
@@ -510,29 +516,30 @@ impl Command {
             | Command::RemoveVolume { .. }
             | Command::SetSecret { .. }
             | Command::RemoveSecret { .. } => 3,
-            // Nor would it give them to anybody.
+            // An older server would not deliver the secrets.
             Command::Deploy { items } if items.iter().any(|item| !item.spec.secrets.is_empty()) => 3,
-            // A server that does not know the rules would place against them.
+            // An older server would ignore the placement rules.
             Command::Deploy { items } if items.iter().any(|item| !item.spec.placement.is_default()) => 3,
             _ => 1,
         }
     }
 }
 
-/// What a server says of itself.
+/// The facts that a server reports about itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServerFacts {
     pub name: String,
-    /// `host:port` (UDP) where its peers and agents reach it.
+    /// UDP `host:port` for peers and agents.
     pub address: String,
-    /// `host:port` of its API.
+    /// `host:port` of the API.
     pub api: String,
-    /// What it runs, for people.
+    /// Software version, for display.
     pub version: String,
-    /// Its [`LEVEL`].
+    /// The server's [`LEVEL`].
     pub level: u32,
 }
 
+/// One workload of a deploy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DeployItem {
     pub key: WorkloadKey,
@@ -542,29 +549,29 @@ pub struct DeployItem {
     pub deployment: DeploymentId,
 }
 
-/// The reconciler's decisions: checked again by the same `fits` when applied.
+/// A batch of the reconciler's decisions. Placements are checked again by the same `fits` when the plan is applied.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub place: Vec<Placement>,
     pub stop: Vec<(AllocId, Reason)>,
-    /// Allocations that ended and whose records may go.
+    /// Ended allocations whose records can be dropped.
     pub forget: Vec<AllocId>,
     pub deployments: Vec<DeploymentStep>,
-    /// Workloads marked for removal whose last copy is gone.
+    /// Workloads marked for removal whose last replica is gone.
     pub remove: Vec<WorkloadKey>,
-    /// Copies that take on another release as they run.
+    /// Allocations to update in place to another release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopt: Vec<(AllocId, u64)>,
-    /// Copies that get no new requests from now on, and are stopped next.
+    /// Allocations to remove from routing before they are stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drain: Vec<AllocId>,
-    /// Copies that are to move to another node.
+    /// Allocations to move to another node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub migrate: Vec<AllocId>,
 }
 
 impl DeploymentStep {
-    /// As [`Command::level`].
+    /// See [`Command::level`].
     pub fn level(&self) -> u32 {
         match self {
             DeploymentStep::Hold { .. }
@@ -580,13 +587,13 @@ impl DeploymentStep {
 }
 
 impl Plan {
-    /// As [`Command::level`]: a field that an older server does not know would be lost there.
+    /// See [`Command::level`]. An older server would drop the fields that it does not know.
     pub fn level(&self) -> u32 {
         let new = !self.adopt.is_empty() || !self.drain.is_empty() || !self.migrate.is_empty();
         self.deployments.iter().map(DeploymentStep::level).chain(new.then_some(3)).max().unwrap_or(1)
     }
 
-    /// Leaves out what servers at `version` would not understand; it is decided again once they all do.
+    /// Removes the steps that servers at `version` do not support. They are decided again after the upgrade.
     pub fn cut_to(&mut self, version: u32) {
         if version < 3 {
             self.adopt.clear();
@@ -594,7 +601,7 @@ impl Plan {
             self.migrate.clear();
         }
         if version < 4 {
-            // The way back has to be told; they count it against the release.
+            // The step itself is still needed, but older servers count it as a relapse.
             for step in &mut self.deployments {
                 if let DeploymentStep::Enter { excused, .. } = step {
                     *excused = false;
@@ -609,6 +616,7 @@ impl Plan {
     }
 }
 
+/// The assignment of a new allocation to a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Placement {
     pub alloc: AllocId,
@@ -619,9 +627,10 @@ pub struct Placement {
     pub ports: Vec<(String, u16)>,
 }
 
+/// A change to a deployment, decided by the reconciler.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum DeploymentStep {
-    /// More copies are ready than ever before in this deployment.
+    /// More replicas are ready than at any earlier time in this deployment.
     Progress {
         id: DeploymentId,
         ready: u32,
@@ -629,63 +638,64 @@ pub enum DeploymentStep {
     Succeed {
         id: DeploymentId,
     },
-    /// With a stable release to go back to: roll back. Without: leave the copies for people to look at.
+    /// Rolls back if there is a stable release. Otherwise the replicas are left for inspection.
     Fail {
         id: DeploymentId,
         reason: Reason,
     },
-    /// The copies of the release before all run again.
+    /// All replicas of the previous release are running again.
     RolledBack {
         id: DeploymentId,
     },
-    /// From one phase to the next.
+    /// Moves the deployment to another phase.
     Enter {
         id: DeploymentId,
         from: DeploymentPhase,
         to: DeploymentPhase,
         step: u32,
         weight: Option<u32>,
-        /// Going back to an earlier one says nothing against the release: a copy moves, was lost with its node, or is one more.
+        /// The return to an earlier phase is not a relapse, because a replica is migrating, was lost with its node, or
+        /// was added.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         excused: bool,
     },
-    /// What proved itself takes over.
+    /// Promotes the healthy new release.
     Promote {
         id: DeploymentId,
     },
-    /// It may not begin yet, for this reason.
+    /// Records why the deployment may not start yet.
     Hold {
         id: DeploymentId,
         reason: Reason,
     },
-    /// Nothing holds it any more.
+    /// Starts a held deployment.
     Admit {
         id: DeploymentId,
     },
-    /// It was held for too long, or what it was to run could not be built.
+    /// Ends a held deployment that timed out or whose build failed.
     Lapse {
         id: DeploymentId,
         reason: Reason,
     },
-    /// Nodes do not have yet what it runs from.
+    /// Records that nodes do not have the image or artifact yet.
     Lack {
         id: DeploymentId,
         reason: Reason,
     },
-    /// Nothing holds it any more but its build.
+    /// The held deployment now waits only for its build.
     Build {
         id: DeploymentId,
     },
 }
 
-/// What applying a command did. A refusal is a value, not an error.
+/// The result of applying a command. A rejection is an ordinary value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// Done; `index` is where.
+    /// The command took effect at `index`.
     Done {
         index: u64,
     },
-    /// It was so already; nothing changed.
+    /// The state was already as requested.
     Unchanged {
         index: u64,
     },
@@ -694,11 +704,11 @@ pub enum Applied {
         deployments: Vec<DeploymentId>,
         unchanged: Vec<WorkloadKey>,
     },
-    /// Refused; the state is as before.
+    /// The command was rejected and had no effect.
     Refused(Refusal),
 }
 
-/// Why a command was refused: it is kept, and so told in values. They become words when somebody reads them.
+/// The reason why a command was rejected. It is stored, so it holds values and is formatted only when read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("there is no workload {0}")]
@@ -713,7 +723,7 @@ pub enum Refusal {
     TokenExpired,
     #[error("the join token has been used up")]
     TokenUsedUp,
-    /// `what` never changes, once something has been refused for it.
+    /// The text of `what` is stored, and must never change once it has been released.
     #[error("too many {what}: the limit is {limit}")]
     TooMany { what: String, limit: u64 },
     #[error("the request id was used before with another body")]
@@ -798,12 +808,12 @@ pub enum Refusal {
     Access(super::AccessRefusal),
     #[error("there is no webhook {0}")]
     NoSuchWebhook(Name),
-    /// Answers to requests with a key are kept for a day, and there is no room for one more.
+    /// Results of requests with an idempotency key are kept for a day, and the limit has been reached.
     #[error("this is one Idempotency-Key too many for a day")]
     KeysUsedUp,
 }
 
-/// Why something cannot be done to the newest deployment of a workload.
+/// The reason why an action is not possible on a workload's newest deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unfit {
     #[error("you asked for it; somebody else must approve it")]
@@ -836,7 +846,7 @@ pub enum Unfit {
     UnderWay,
 }
 
-/// What is wrong with what somebody gives a run.
+/// An error in the parameters or payload of a job run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum BadInput {
     #[error("the job needs the parameter {0}")]

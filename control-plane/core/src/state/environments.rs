@@ -1,4 +1,4 @@
-//! Environments: there from their first deployment on, or since somebody set their rules.
+//! Stored environments. An environment is created by its first deployment or by setting its rules.
 
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use super::{Deployment, State, VaultKey, Workload};
 
 pub const ENVIRONMENTS_MAX: usize = 10_000;
 
-/// The same that names the key of its secrets.
+/// Identifies an environment. The same key selects the data key for its secrets.
 pub type EnvironmentKey = VaultKey;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Environment {
     pub created_at: Timestamp,
-    /// State index of the last change of its rules.
+    /// State index of the last change to the rules.
     pub revision: u64,
     #[serde(default)]
     pub rules: EnvironmentRules,
 }
 
-/// Where a release came from.
+/// The release of another environment from which a release was promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub environment: Name,
     pub release: u64,
 }
 
-/// Somebody let a deployment begin.
+/// A user's approval of a held deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     pub by: String,
@@ -39,13 +39,13 @@ pub struct Approval {
 }
 
 impl State {
-    /// The rules a workload's deployments keep to.
+    /// Returns the rules of the workload's environment.
     pub fn rules_of(&self, key: &WorkloadKey) -> Option<&EnvironmentRules> {
         self.environments.get(&EnvironmentKey::of(key)).map(|row| &row.rules)
     }
 
-    /// The deployment that was asked for last, whether it has begun or not; of a workload of which none ever did, the last one
-    /// that was called off.
+    /// Returns the most recently requested deployment, started or not. If none has ever started, returns the last
+    /// cancelled one.
     pub fn newest_deployment<'s>(&'s self, workload: &'s Workload) -> Option<&'s Arc<Deployment>> {
         let begun = || match workload.deployment {
             Some(id) => self.deployments.get(&id),
@@ -54,7 +54,7 @@ impl State {
         self.held_deployment(workload).or_else(begun)
     }
 
-    /// The one that has not begun.
+    /// Returns the workload's deployment that has not started yet.
     pub fn held_deployment(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
         self.deployments.get(&workload.held?)
     }

@@ -1,6 +1,6 @@
-//! What events tell.
+//! The details of events.
 //!
-//! Values, which become words when somebody reads them, as in the audit log ([`told`](super::told)).
+//! Details are stored as values and formatted when read, as in the [audit log](super::audit_snapshot).
 
 use std::fmt;
 
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Binding, Event, Refusal, RunPhase, SkipReason};
 
-/// Variants are only ever added at the end.
+/// The details of one event. New variants must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Happened {
-    /// Said by a person or a node, or too seldom to have values of its own.
+    /// Free text from a user or node, or for an event too rare to have its own variant.
     Words(String),
 
     ClusterCreated,
-    /// After it was restored.
+    /// A restored cluster was resumed.
     ClusterResumed,
     ClusterUpgraded(u32),
     ServerJoined {
@@ -35,7 +35,7 @@ pub enum Happened {
     },
     CaForced,
     RootKeyReplaced,
-    /// Milliseconds its clock is ahead of the others'. Unset: it agrees again.
+    /// Milliseconds by which the member's clock is ahead. `None` means that it is back in sync.
     Clock(Option<i64>),
 
     TokenCreated {
@@ -50,7 +50,7 @@ pub enum Happened {
     NodeRemoved {
         copies: u32,
     },
-    /// What a node said of itself is over.
+    /// A condition that a node had reported has cleared.
     NoLonger(String),
     NodeLabelled,
     NodePooled(String),
@@ -102,7 +102,7 @@ pub enum Happened {
         release: u64,
         node: String,
     },
-    /// As another release.
+    /// The replica was updated in place to this release.
     CopyUpdated(u64),
     CopyStarted {
         pid: u32,
@@ -110,15 +110,15 @@ pub enum Happened {
     CopyReady,
     CopyNotReady,
     CopyStopped,
-    /// The reason of the event says how.
+    /// The event's reason says how the replica exited.
     CopyExited,
     CopyFailed,
-    /// The reason of the event says for what it has to start again.
+    /// The replica is in backoff. The event's reason says why it must restart.
     CopyWaits,
 
     RunDue {
         number: u64,
-        /// With its zone, for people.
+        /// Local time with its zone, for display.
         at: String,
     },
     RunDeployed {
@@ -131,7 +131,7 @@ pub enum Happened {
         phase: RunPhase,
     },
     RunSkipped {
-        /// With its zone, for people.
+        /// Local time with its zone, for display.
         due: String,
         why: SkipReason,
     },
@@ -150,7 +150,7 @@ pub enum Happened {
     BuildFailed,
     BuildCancelled,
 
-    /// As `another` was under way, or it could not begin in time.
+    /// A scheduled backup was skipped because `another` was active, or because it could not start in time.
     BackupSkipped {
         another: bool,
     },
@@ -162,7 +162,7 @@ pub enum Happened {
     BackupCalledOff {
         said: String,
     },
-    /// Unset: everything is safe again.
+    /// WAL archiving is lagging. `None` means that it has caught up.
     BackupUnsaved(Option<Unsaved>),
     BackupLate(Span),
     BackupInTime,
@@ -200,7 +200,7 @@ pub enum Happened {
         address: String,
     },
 
-    /// With their copies.
+    /// Backups were deleted, together with their copies.
     BackupsLetGo {
         backups: u32,
         newest: Timestamp,
@@ -214,14 +214,14 @@ impl<S: AsRef<str> + ?Sized> From<&S> for Happened {
 }
 
 impl Happened {
-    /// Another host that has the identity of a node was sent away.
+    /// Builds the detail for a rejected second host with a node's identity.
     pub fn second_host(name: &str, address: &str) -> Self {
         Happened::Words(format!("another host with its identity was refused: {name} at {address}"))
     }
 }
 
 impl Event {
-    /// For people.
+    /// Returns the event's human-readable message.
     pub fn words(&self) -> String {
         let Some(what) = &self.what else { return self.message.clone() };
         let reason = self.reason.as_ref().and_then(|reason| match what {

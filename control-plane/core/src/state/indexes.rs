@@ -1,4 +1,5 @@
-//! Look-ups derived from the tables: never stored, never part of the digest, rebuilt from a snapshot.
+//! Secondary indexes derived from the tables. They are not stored or included in the digest, and are rebuilt when a
+//! snapshot is loaded.
 
 use std::sync::Arc;
 
@@ -14,27 +15,28 @@ use crate::scheduler::{self, Taken, Usage};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
-    /// By slot, then by age: ids are ordered by creation.
+    /// Each workload's allocations, ordered by slot and then by age, since IDs sort by creation time.
     pub copies: OrdMap<WorkloadKey, OrdSet<(u32, AllocId)>>,
     pub on_node: OrdMap<NodeId, OrdSet<AllocId>>,
     pub deployments: OrdMap<WorkloadKey, OrdSet<DeploymentId>>,
-    /// How many workloads an environment has; no row where there are none.
+    /// Number of workloads per environment. Empty environments have no entry.
     pub workloads: OrdMap<EnvironmentKey, u32>,
-    /// Requests without a key of their client, by the index they were answered at.
+    /// Requests without an idempotency key, ordered by the index at which they were applied.
     pub requests: OrdSet<(u64, RequestId)>,
-    /// The same of those with one.
+    /// Requests with an idempotency key, in the same order.
     pub keyed: OrdSet<(u64, RequestId)>,
-    /// The room that answers to the latter take, by sender.
+    /// Total weight of the keyed results, by sender.
     pub keyed_of: OrdMap<answered::Sender, u64>,
-    /// Runs that wait or are active.
+    /// Queued and active job runs.
     pub live_runs: OrdSet<(WorkloadKey, u64)>,
-    /// What copies hold of each node; no row where none does.
+    /// Allocated resources per node. Nodes without allocations have no entry.
     pub taken: OrdMap<NodeId, Arc<Taken>>,
-    /// The same by project and environment, but for copies on nodes that do not answer: others take their place.
+    /// Quota usage by project and environment. Allocations on unreachable nodes are excluded, because they get
+    /// replaced.
     pub usage: OrdMap<Name, OrdMap<Name, Usage>>,
-    /// How many copies there are of each priority, of those that hold room.
+    /// Number of resource-holding allocations at each priority.
     pub priorities: OrdMap<u8, u32>,
-    /// Nodes of one class differ in nothing a rule can tell apart, but for their own names.
+    /// Each node's class. Nodes of one class look the same to every constraint, except for their unique attributes.
     pub classes: OrdMap<NodeId, u128>,
 }
 
@@ -90,7 +92,7 @@ impl Indexes {
         }
     }
 
-    /// The copy counts under the quotas from now on, or no longer.
+    /// Adds an allocation to the quota usage if `counts` is set, and removes it otherwise.
     fn count(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
         let (project, environment) = (&alloc.key.project, &alloc.key.environment);
         if counts {
@@ -115,7 +117,7 @@ impl State {
         self.workloads.get(key)
     }
 
-    /// The environments that have workloads, and how many. Costs nothing for the workloads.
+    /// Returns the environments that have workloads, with their counts, without scanning the workloads.
     pub fn workloads_by_environment(&self) -> impl Iterator<Item = (&EnvironmentKey, u32)> {
         self.indexes.workloads.iter().map(|(environment, count)| (environment, *count))
     }
@@ -124,38 +126,38 @@ impl State {
         self.releases.get(&(key.clone(), number))
     }
 
-    /// The releases kept of a workload, oldest first.
+    /// Returns a workload's stored releases, oldest first.
     pub fn releases_of<'a>(&'a self, key: &WorkloadKey) -> impl Iterator<Item = &'a Arc<Release>> + 'a {
         self.releases.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, release)| release)
     }
 
-    /// All allocations of a workload, ended ones included, by slot and age.
+    /// Returns all allocations of a workload, including ended ones, ordered by slot and age.
     pub fn allocs_of<'a>(&'a self, key: &'a WorkloadKey) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         self.indexes.copies.get(key).into_iter().flatten().filter_map(|(_, id)| self.allocs.get(id))
     }
 
-    /// All allocations of one slot of a workload, ended ones included, by age.
+    /// Returns all allocations of one slot, including ended ones, oldest first.
     pub fn allocs_in<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         let slot = (index, AllocId(Uuid::nil()))..=(index, AllocId(Uuid::max()));
         self.indexes.copies.get(key).into_iter().flat_map(move |set| set.range(slot.clone())).filter_map(|(_, id)| self.allocs.get(id))
     }
 
-    /// All allocations placed on a node, ended ones included.
+    /// Returns all allocations on a node, including ended ones.
     pub fn allocs_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
         self.indexes.on_node.get(&node).into_iter().flatten().filter_map(|id| self.allocs.get(id))
     }
 
-    /// What copies hold of a node; none when none does.
+    /// Returns a node's allocated resources, or `None` if it has none.
     pub(crate) fn taken_of(&self, node: NodeId) -> Option<&Arc<Taken>> {
         self.indexes.taken.get(&node)
     }
 
-    /// What a project reserves in each of its environments.
+    /// Returns a project's quota usage in each of its environments.
     pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s Usage)> {
         self.indexes.usage.get(project).into_iter().flatten()
     }
 
-    /// The lowest priority of a copy that holds room.
+    /// Returns the lowest priority among the allocations that hold resources.
     pub(crate) fn lowest_priority(&self) -> Option<u8> {
         self.indexes.priorities.get_min().map(|(priority, _)| *priority)
     }
@@ -164,7 +166,7 @@ impl State {
         self.indexes.classes.get(&node.id).copied().unwrap_or_else(|| scheduler::class_of(node))
     }
 
-    /// The deployments kept of a workload, oldest first.
+    /// Returns a workload's stored deployments, oldest first.
     pub fn deployments_of<'a>(&'a self, key: &'a WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<Deployment>> + 'a {
         self.indexes.deployments.get(key).into_iter().flatten().filter_map(|id| self.deployments.get(id))
     }
@@ -197,7 +199,7 @@ impl State {
         self.hold(&alloc);
     }
 
-    /// Every change of a copy's row goes through here, so that what nodes hold follows.
+    /// Modifies an allocation. Every change must go through here to keep the resource indexes correct.
     pub(crate) fn change_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc)) {
         let Some(row) = self.allocs.get_mut(&id) else { return };
         let before = row.clone();
@@ -233,7 +235,7 @@ impl State {
         self.nodes.get(&node).is_some_and(|n| n.up)
     }
 
-    /// After a change of a node's row: whether its copies count under quotas follows. `answered`: it did before.
+    /// Updates the quota usage after a node went up or down. `was_up` is its previous status.
     pub(crate) fn recount(&mut self, id: NodeId, answered: bool) {
         let answers = self.answers(id);
         if answers == answered {
@@ -253,7 +255,7 @@ impl State {
         self.reclass(id);
     }
 
-    /// After a change of a node's facts.
+    /// Recomputes a node's class after its facts have changed.
     pub(crate) fn reclass(&mut self, id: NodeId) {
         if let Some(class) = self.nodes.get(&id).map(|node| scheduler::class_of(node)) {
             self.indexes.classes.insert(id, class);
@@ -305,7 +307,7 @@ impl State {
         self.indexes.live_runs.remove(&row);
     }
 
-    /// Rebuilds what is derived from the tables. For whoever filled them without `apply`.
+    /// Rebuilds all indexes. Call this after filling the tables without `apply`.
     pub fn reindex(&mut self) {
         let mut fresh = Indexes::default();
         for key in self.workloads.keys() {

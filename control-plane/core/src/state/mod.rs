@@ -1,4 +1,4 @@
-//! The replicated state: tables over persistent maps, so a reader's snapshot is one clone.
+//! The replicated state. Its tables are persistent maps, so a reader takes a snapshot with one cheap clone.
 
 pub mod access;
 mod alloc;

@@ -1,4 +1,4 @@
-//! Rows of jobs and their runs, of drains and of rebalancing.
+//! Stored rows for jobs and their runs, drains and rebalancing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,40 +11,40 @@ use serde::{Deserialize, Serialize};
 use super::{Alloc, State};
 use crate::ahead::known;
 
-/// One job. Made with its first release, gone with its workload.
+/// The scheduling state of one job. It is created with the first release and removed with the workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct JobRow {
     /// Number of the newest run.
     pub newest: u64,
-    /// Slot of the first copy of the next run: no two runs share one.
+    /// First slot of the next run. No two runs share a slot.
     pub next_index: u32,
-    /// Release whose own run (`runs.on = "deploy"`) was started.
+    /// The last release whose deploy-triggered run (`runs.on = "deploy"`) was started.
     #[serde(default)]
     pub ran_release: u64,
-    /// Release whose schedule `next` follows.
+    /// The release whose schedule `next` follows.
     #[serde(default)]
     pub armed_release: u64,
-    /// Every instant up to this one has been decided: none of them is ever started again. After a clock that was far ahead see
-    /// [`decided_by`](crate::jobs).
+    /// All scheduled times up to this one have been decided and are never started again. See `decided_until` in
+    /// [`crate::jobs`] for the case of a clock that was far ahead.
     #[serde(default)]
     pub decided: Timestamp,
-    /// The next instant of the schedule.
+    /// The next scheduled time.
     #[serde(default)]
     pub next: Option<Due>,
-    /// Scheduled runs that were not started, and the last of them.
+    /// Number of scheduled runs that were skipped. `last_skip` describes the last one.
     #[serde(default)]
     pub skipped: u64,
     #[serde(default)]
     pub last_skip: Option<Skip>,
 }
 
-/// An instant of a schedule.
+/// A scheduled time of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Due {
     pub at: Timestamp,
-    /// The same with its zone, for people.
+    /// Local time with its zone, for display.
     pub local: String,
-    /// When it starts: `at`, and the jitter.
+    /// Start time: `at` plus the jitter.
     pub start_at: Timestamp,
 }
 
@@ -54,17 +54,17 @@ pub struct Skip {
     pub why: SkipReason,
 }
 
-/// Why an instant of a schedule had no run.
+/// The reason why a scheduled time got no run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SkipReason {
     /// Another run was active.
     Overlap { run: u64 },
-    /// Nobody was there to start it in time, and the schedule says not to make up for it.
+    /// The time was missed, and the schedule does not catch up.
     Missed,
-    /// A newer one made up for it.
+    /// The time was missed, and a newer run caught up for it.
     MadeUp,
-    /// As many runs as may were waiting.
+    /// The queue of waiting runs was full.
     Full,
 }
 
@@ -73,46 +73,46 @@ pub enum SkipReason {
 pub struct JobRun {
     pub id: RunId,
     pub job: WorkloadKey,
-    /// Counts the runs of the job from 1.
+    /// Sequence number within the job, starting at 1.
     pub number: u64,
     pub trigger: Trigger,
-    /// The instant of the schedule, with its zone in `local`.
+    /// The scheduled time. `local` has the same time with its zone.
     #[serde(default)]
     pub scheduled_for: Option<Timestamp>,
     #[serde(default)]
     pub local: Option<String>,
     pub release: u64,
     pub phase: RunPhase,
-    /// Its copies have the slots `first_index .. first_index + copies`.
+    /// The run's replicas use the slots `first_index .. first_index + copies`.
     pub first_index: u32,
     pub copies: u32,
-    /// Slots whose copy is done, never to run again.
+    /// Slots whose replica has succeeded and never runs again.
     #[serde(default)]
     pub done: OrdSet<u32>,
-    /// Tries that failed, of all copies.
+    /// Failed attempts across all replicas.
     #[serde(default)]
     pub failures: u32,
-    /// Copies that were placed.
+    /// Number of allocations placed.
     #[serde(default)]
     pub attempts: u32,
-    /// No copy is placed before.
+    /// No allocation is placed before this time.
     #[serde(default)]
     pub retry_at: Option<Timestamp>,
     pub created_at: Timestamp,
-    /// When its turn came.
+    /// Time at which the run left the queue.
     #[serde(default)]
     pub started_at: Option<Timestamp>,
     #[serde(default)]
     pub ended_at: Option<Timestamp>,
-    /// Why it failed or was cancelled, or how its last try failed.
+    /// The reason why the run failed or was cancelled, or why its last attempt failed.
     #[serde(default)]
     pub reason: Option<Reason>,
-    /// Exit status of the last copy that ended.
+    /// Exit status of the last replica that ended.
     #[serde(default)]
     pub exit: Option<i32>,
     #[serde(default)]
     pub params: BTreeMap<String, String>,
-    /// Dropped when it ends.
+    /// Dropped when the run ends.
     #[serde(default)]
     pub payload: Option<Arc<Vec<u8>>>,
 }
@@ -125,10 +125,12 @@ pub enum Trigger {
     Request,
 }
 
+/// The phase of a job run.
+///
 /// ```text
-///   Waiting ──► Active ──► Succeeded (all its copies are done)
-///      │           ├─────► Failed (more tries failed than may, or no room in time)
-///      └───────────┴─────► Cancelled (on request, replaced by the next, its job stopped)
+///   Waiting ──► Active ──► Succeeded (all replicas are done)
+///      │           ├─────► Failed (too many failed attempts, or not placed in time)
+///      └───────────┴─────► Cancelled (on request, replaced by the next run, or the job was stopped)
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -150,21 +152,21 @@ impl JobRun {
     pub fn slots(&self) -> std::ops::Range<u32> {
         self.first_index..self.first_index.saturating_add(self.copies)
     }
-    /// Slots that still need a copy that ends well.
+    /// Returns the slots that have not succeeded yet.
     pub fn open_slots(&self) -> impl Iterator<Item = u32> + '_ {
         self.slots().filter(|slot| !self.done.contains(slot))
     }
 }
 
 impl Alloc {
-    /// It ended by itself with status 0: for a copy of a job, its work is done.
+    /// Returns whether the allocation exited on its own with status 0. For a job, its work is then done.
     pub fn is_complete(&self) -> bool {
         self.phase() == Phase::Stopped
             && matches!(self.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::Exited { exit }) if exit.code == Some(0))
     }
 }
 
-/// The id of the run of a scheduled instant: the same whoever computes it.
+/// Derives the deterministic run ID for a scheduled time.
 pub fn scheduled_run_id(job: &WorkloadKey, at: Timestamp) -> RunId {
     let hash = blake3::hash(format!("{job}\0{}", at.0).as_bytes());
     let mut bytes = [0; 16];
@@ -172,33 +174,33 @@ pub fn scheduled_run_id(job: &WorkloadKey, at: Timestamp) -> RunId {
     RunId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
 }
 
-/// Why and how a node is being emptied.
+/// The settings and progress of a node's drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     pub started_at: Timestamp,
-    /// What is left then is stopped, whether there is room elsewhere or not.
+    /// Remaining allocations are stopped at this time, even without capacity elsewhere.
     #[serde(default)]
     pub deadline: Option<Timestamp>,
-    /// Daemons stay.
+    /// Leave daemons running.
     #[serde(default)]
     pub keep_daemons: bool,
-    /// Whether the node was cordoned before; cancelling leaves it as it was.
+    /// Whether the node was cordoned before the drain. Cancelling restores this.
     #[serde(default)]
     pub was_cordoned: bool,
-    /// When its agent held no copy any more.
+    /// Time at which the node had no allocations left.
     #[serde(default)]
     pub done_at: Option<Timestamp>,
 }
 
-/// How much rebalancing may move.
+/// The rebalancing settings and the budget used so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceRow {
-    /// It also runs by itself.
+    /// Rebalance automatically, not only on request.
     pub automatic: bool,
-    /// Most copies moved in each interval.
+    /// Maximum number of replicas moved per interval.
     pub moves: u32,
     pub every: Span,
-    /// When the interval under way began, and what was moved in it.
+    /// Start of the current interval. `moved` counts the moves since then.
     #[serde(default)]
     pub since: Timestamp,
     #[serde(default)]
@@ -212,7 +214,7 @@ impl Default for RebalanceRow {
 }
 
 impl super::Node {
-    /// Its labels: those of operators over those of its agent.
+    /// Returns the node's labels. Operator labels override those of the agent.
     pub fn labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.facts.labels.clone();
         labels.extend(self.labels.iter().map(|(k, v)| (k.clone(), v.clone())));
@@ -221,11 +223,11 @@ impl super::Node {
     pub fn pool(&self) -> &str {
         self.pool.as_ref().or(self.facts.pool.as_ref()).map_or(super::DEFAULT_POOL, |pool| pool.as_str())
     }
-    /// It is being emptied and is not empty yet.
+    /// Returns whether the node has an unfinished drain.
     pub fn is_draining(&self) -> bool {
         self.drain.as_ref().is_some_and(|d| d.done_at.is_none())
     }
-    /// A stranger held the port lately.
+    /// Returns whether the port is blocked because a foreign process recently held it.
     pub(crate) fn avoids(&self, port: u16, now: Timestamp) -> bool {
         self.blocked_ports.get(&port).is_some_and(|until| known(*until, now + super::PORT_BLOCKED_FOR) > now)
     }
@@ -238,15 +240,15 @@ impl State {
     pub fn run(&self, key: &WorkloadKey, number: u64) -> Option<&Arc<JobRun>> {
         self.runs.get(&(key.clone(), number))
     }
-    /// The runs kept of a job, oldest first.
+    /// Returns a job's stored runs, oldest first.
     pub fn runs_of<'a>(&'a self, key: &WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
         self.runs.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, run)| run)
     }
-    /// Runs of a job that wait or are active, oldest first.
+    /// Returns a job's queued and active runs, oldest first.
     pub fn live_runs<'a>(&'a self, key: &WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
         self.indexes.live_runs.range((key.clone(), 0)..=(key.clone(), u64::MAX)).filter_map(|row| self.runs.get(row))
     }
-    /// The run a copy in this slot of a job belongs to.
+    /// Returns the run that owns a job's slot.
     pub fn run_of_slot<'a>(&'a self, key: &WorkloadKey, index: u32) -> Option<&'a Arc<JobRun>> {
         self.runs_of(key).rev().find(|r| r.slots().contains(&index))
     }

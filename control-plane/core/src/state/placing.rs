@@ -1,4 +1,4 @@
-//! Rows that steer placement: quotas, pools, volumes.
+//! Stored rows that affect placement: quotas, pools and volumes.
 
 use std::fmt;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Alloc, State, Workload};
 
-/// Most rows of each kind the state accepts.
+/// Maximum number of rows of each kind.
 pub const QUOTAS_MAX: usize = 10_000;
 pub const POOLS_MAX: usize = 1000;
 pub const VOLUMES_MAX: usize = 100_000;
@@ -18,7 +18,7 @@ pub const VOLUMES_MAX: usize = 100_000;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct QuotaKey {
     pub project: Name,
-    /// Unset: the whole project.
+    /// `None` means the whole project.
     #[serde(default)]
     pub environment: Option<Name>,
 }
@@ -32,7 +32,7 @@ impl fmt::Display for QuotaKey {
     }
 }
 
-/// The most that may be reserved together; unset: no limit.
+/// Limits on the total reserved resources. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     #[serde(default)]
@@ -47,14 +47,14 @@ pub struct Quota {
     pub devices: Option<u32>,
 }
 
-/// How copies are laid out over the nodes of a pool.
+/// The strategy for distributing replicas over the nodes of a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Layout {
-    /// The node with the most room.
+    /// Prefer the node with the most free capacity.
     #[default]
     Spread,
-    /// The fullest node that still has room, so that whole nodes stay free.
+    /// Prefer the fullest node that still fits, so that whole nodes stay free.
     BinPack,
 }
 
@@ -65,7 +65,7 @@ pub struct Pool {
     pub layout: Layout,
 }
 
-/// A volume's name is unique in its environment.
+/// Identifies a volume. Its name is unique within its environment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VolumeKey {
     pub project: Name,
@@ -79,7 +79,7 @@ impl fmt::Display for VolumeKey {
     }
 }
 
-/// A volume lives on one node; its users run there.
+/// A volume, which lives on one node. Workloads that use it run on that node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub key: VolumeKey,
@@ -87,19 +87,19 @@ pub struct Volume {
 }
 
 impl State {
-    /// Workloads of an environment, in the order of their names. Costs what there are of them.
+    /// Returns an environment's workloads in name order, without scanning other workloads.
     pub fn workloads_in<'s>(&'s self, project: &'s Name, environment: &'s Name) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         self.workloads_after(project, environment, None)
     }
 
-    /// The same from after a key on, which may be one of another environment.
+    /// Like [`Self::workloads_in`], but starts after the key `after`, which may belong to another environment.
     pub fn workloads_after<'s>(
         &'s self,
         project: &'s Name,
         environment: &'s Name,
         after: Option<&WorkloadKey>,
     ) -> impl Iterator<Item = &'s Arc<Workload>> + use<'s> {
-        // No name is shorter than this one, so none comes before it.
+        // No valid name sorts before this one.
         let first =
             Name::new("a").ok().map(|workload| WorkloadKey { project: project.clone(), environment: environment.clone(), workload });
         let from = first.map(|first| match after.filter(|after| **after >= first) {
@@ -114,7 +114,7 @@ impl State {
         self.workloads_in(&key.project, &key.environment)
     }
 
-    /// Copies that have not ended and use a volume.
+    /// Returns the allocations that use a volume and have not ended.
     pub fn volume_holders<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Alloc>> + 's {
         let uses = |alloc: &&Arc<Alloc>| {
             !alloc.has_ended() && self.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
@@ -122,7 +122,7 @@ impl State {
         self.workloads_beside(key).flat_map(|row| self.allocs_of(&row.key)).filter(uses)
     }
 
-    /// Workloads whose present release asks for a volume.
+    /// Returns the workloads whose current release uses a volume.
     pub fn volume_workloads<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         let asks = |row: &&Arc<Workload>| {
             !row.removing && self.release(&row.key, row.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
@@ -130,7 +130,7 @@ impl State {
         self.workloads_beside(key).filter(asks)
     }
 
-    /// Somebody who uses a volume: a copy that runs says more than a workload that could.
+    /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.
     pub fn volume_user(&self, key: &VolumeKey) -> Option<String> {
         let holder = self.volume_holders(key).next().map(|alloc| alloc.subject());
         holder.or_else(|| self.volume_workloads(key).next().map(|row| row.key.to_string()))

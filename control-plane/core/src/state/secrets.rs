@@ -1,4 +1,5 @@
-//! Secrets: sealed values by version, and the keys that open them, themselves sealed with the root key, which is never here.
+//! Stored secrets: encrypted values by version, and their data keys. Data keys are encrypted with the root key, which
+//! is never part of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::{Release, State, Workload};
 
 pub const SECRETS_MAX: usize = 10_000;
-/// Versions kept of a secret, beside those that a release which is kept was deployed with.
+/// Number of versions kept per secret, in addition to those that stored releases use.
 pub const VERSIONS_KEPT: usize = 10;
-/// Longest sealed value: the longest value and what sealing adds.
+/// Maximum size of an encrypted value, including the encryption overhead.
 pub const SEALED_MAX: usize = optimus_common::secret::SECRET_MAX + 64;
 
-/// One environment of a project. It has a key of its own.
+/// One environment of a project. Each has its own data key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VaultKey {
     pub project: Name,
@@ -26,13 +27,13 @@ pub struct VaultKey {
 }
 
 impl VaultKey {
-    /// The environment of a workload.
+    /// Returns the scope of a workload's environment.
     pub fn of(workload: &WorkloadKey) -> Self {
         VaultKey { project: workload.project.clone(), environment: workload.environment.clone() }
     }
 
-    /// Where keys are that belong to no environment. Secrets of a project called so would have the same key, and nothing else
-    /// in common with them.
+    /// Returns the scope for secrets that belong to no environment. A real environment with this name would share the
+    /// data key, but nothing else.
     pub fn of_the_cluster() -> Self {
         let name = |text: &str| Name::new(text).expect("it is a name");
         VaultKey { project: name("optimus"), environment: name("cluster") }
@@ -45,19 +46,20 @@ impl fmt::Display for VaultKey {
     }
 }
 
-/// The key of an environment's secrets.
+/// The encrypted data key for an environment's secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vault {
-    /// Tells it from others, and nothing of it.
+    /// Identifies the key without revealing it.
     pub id: Vec<u8>,
-    /// Sealed with the root key.
+    /// The data key, encrypted with the root key.
     pub key_sealed: Vec<u8>,
-    /// Which one that is, as [`Authorities::root_key`](super::Authorities::root_key). Only on its way into the state.
+    /// Identifies that root key, as in [`CaRotationState::root_key`](super::CaRotationState::root_key). Set only in
+    /// commands, not in stored rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub root_key: Vec<u8>,
 }
 
-/// A secret's name is unique in its environment, and a variable's.
+/// Identifies a secret. Its name is unique within its environment and is a valid variable name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretKey {
     pub vault: VaultKey,
@@ -71,7 +73,7 @@ impl fmt::Display for SecretKey {
 }
 
 impl SecretKey {
-    /// The secret that `name` means in the spec of a workload.
+    /// Returns the key of the secret that a workload's spec calls `name`.
     pub fn of(workload: &WorkloadKey, name: &str) -> Self {
         SecretKey { vault: VaultKey::of(workload), name: name.to_owned() }
     }
@@ -79,7 +81,7 @@ impl SecretKey {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
-    /// Number of the newest version; none is used twice.
+    /// Number of the newest version. Numbers are never reused.
     pub newest: u64,
     /// Oldest first.
     pub versions: Vec<Arc<SecretVersion>>,
@@ -88,26 +90,26 @@ pub struct Secret {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretVersion {
     pub number: u64,
-    /// Sealed with the key of the environment.
+    /// The value, encrypted with the environment's data key.
     pub sealed: Vec<u8>,
     pub created_at: Timestamp,
 }
 
 impl State {
-    /// The versions of its secrets a release of `spec` would be deployed with now. Those that do not exist are not there.
+    /// Returns the current version of each secret in `spec`. Missing secrets are omitted.
     pub(crate) fn secret_versions(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap<String, u64> {
         let newest = |name: &String| Some((name.clone(), self.secrets.get(&SecretKey::of(key, name))?.newest));
         spec.all_secrets().into_iter().filter_map(newest).collect()
     }
 
-    /// The secrets of an environment, by name. Costs what there are of them.
+    /// Returns an environment's secrets in name order, without scanning other secrets.
     pub fn secrets_in<'s>(&'s self, vault: &'s VaultKey) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
         let first = SecretKey { vault: vault.clone(), name: String::new() };
         self.secrets.range(first..).take_while(move |(key, _)| key.vault == *vault).map(|(key, row)| (&key.name, row))
     }
 
-    /// What `secrets = "all"` means for a workload: those it names already and all others of the environment, but for variables
-    /// that it sets itself and what opens the buckets of backups, which is nothing to those who are backed up.
+    /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
+    /// variables that the spec sets itself and the credentials of backup buckets, which workloads must not see.
     pub fn all_secrets_for(&self, vault: &VaultKey, spec: &WorkloadSpec) -> Vec<String> {
         let mut of_backups = opens_backups(spec);
         for row in self.workloads_in(&vault.project, &vault.environment) {
@@ -117,14 +119,14 @@ impl State {
         spec.secrets.iter().chain(self.secrets_in(vault).map(|(name, _)| name).filter(is_fresh)).cloned().collect()
     }
 
-    /// The version of a secret that the copies of a release are given.
+    /// Returns the version of a secret that a release's replicas receive.
     pub fn secret_of(&self, release: &Release, name: &str) -> Option<(SecretKey, &Arc<SecretVersion>)> {
         let (key, number) = (SecretKey::of(&release.key, name), release.secrets.get(name)?);
         let version = self.secrets.get(&key)?.versions.iter().find(|v| v.number == *number)?;
         Some((key, version))
     }
 
-    /// Workloads of the environment whose present release asks for the secret.
+    /// Returns the workloads whose current release uses the secret.
     pub fn secret_readers<'s>(&'s self, key: &'s SecretKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         let workloads = self.workloads_in(&key.vault.project, &key.vault.environment);
         workloads.filter(move |row| !row.removing && self.asks_for(key, row, row.release))
@@ -134,8 +136,7 @@ impl State {
         self.release(&row.key, release).is_some_and(|r| r.spec.all_secrets().contains(&key.name))
     }
 
-    /// A workload that may be given the secret: by the release it wants, the one that was good last, the one it would go
-    /// back to, or one that waits to be let in.
+    /// Returns a workload that may need the secret, through its target, stable, rollback or held release.
     pub fn secret_user<'s>(&'s self, key: &'s SecretKey) -> Option<&'s Arc<Workload>> {
         self.workloads_in(&key.vault.project, &key.vault.environment).filter(|row| !row.removing).find(|row| {
             let deployment = row.deployment.and_then(|id| self.deployments.get(&id)).filter(|d| d.phase != DeploymentPhase::Succeeded);
@@ -146,7 +147,7 @@ impl State {
     }
 }
 
-/// Names of the secrets with which the backups of a workload get into their buckets.
+/// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
 fn opens_backups(spec: &WorkloadSpec) -> BTreeSet<String> {
     let places = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.copies_to));
     let keys = places.filter_map(|to| match Place::read(to) {

@@ -1,4 +1,4 @@
-//! The state as bytes, and its digest.
+//! Serializes the state for snapshots and computes its digest.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ const KIND: u16 = 1;
 const VERSION: u16 = 1;
 
 impl State {
-    /// The whole state in an envelope.
+    /// Serializes the whole state in a versioned envelope.
     pub fn to_bytes(&self) -> Vec<u8> {
         codec::envelope(KIND, VERSION, self)
     }
@@ -26,13 +26,13 @@ impl State {
         Ok(state)
     }
 
-    /// Equal on every server of one version that applied the same log.
+    /// Returns a hash that is equal on all servers of one version that applied the same log.
     pub fn digest(&self) -> [u8; 32] {
         *blake3::hash(&codec::to_msgpack(self)).as_bytes()
     }
 
-    /// The same without the sentences of events, which nothing is decided by and another version may word differently: the
-    /// [`digest`](State::digest) of this one is equal on servers of two versions, too.
+    /// Returns the state without the message texts of events. No decision depends on them, and versions may word them
+    /// differently. The [`digest`](State::digest) of the result is therefore comparable across versions.
     pub fn without_words(&self) -> State {
         let wordless = |event: &Arc<Event>| {
             let what = event.what.clone().filter(|what| !matches!(what, Happened::Words(_)));

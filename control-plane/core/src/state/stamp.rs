@@ -1,6 +1,7 @@
-//! Stamps: what an object's ETag stands on, so that a change can be refused if somebody else changed the object meanwhile.
+//! ETags for optimistic concurrency: a change can be rejected if the object was modified after it was read.
 //!
-//! A stamp changes with what people set, never with what is observed: else nobody could change a node whose disk fills.
+//! An ETag depends only on fields that users set, never on observed ones. Otherwise a node whose disk is filling up
+//! could never be changed.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{EnvironmentKey, QuotaKey, RebalanceRow, SecretKey, State, VolumeKey};
 use crate::access::Rank;
 
-/// An object people can change.
+/// A reference to an object that users can change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Row {
     Workload(WorkloadKey),
@@ -24,7 +25,7 @@ pub enum Row {
     Role(Name),
     IdentityProvider(Name),
     Webhook(Name),
-    /// How much rebalancing may move.
+    /// The rebalancing settings.
     Rebalancing,
     IdentityIssuer,
     RecoveryKey,
@@ -52,10 +53,10 @@ impl fmt::Display for Row {
 }
 
 impl State {
-    /// The stamp of an object; none if there is none of the name.
+    /// Returns an object's ETag value, or `None` if the object does not exist.
     pub fn stamp(&self, row: &Row) -> Option<u64> {
         match row {
-            // It has one already, which people see in `revision`.
+            // A workload already has a user-visible `revision`.
             Row::Workload(key) => self.workloads.get(key).map(|row| row.revision),
             Row::Node(id) => self.nodes.get(id).map(|node| hash(&(&node.labels, &node.pool, node.cordoned, &node.drain))),
             Row::Quota(key) => self.quotas.get(key).map(|row| hash(&**row)),
@@ -63,7 +64,8 @@ impl State {
             Row::Volume(key) => self.volumes.get(key).map(|row| hash(&**row)),
             Row::Secret(key) => self.secrets.get(key).map(|row| hash(&**row)),
             Row::Environment(key) => self.environments.get(key).map(|row| row.revision),
-            // Groups are as the provider said last. The password's salt is in it, so nobody can try passwords by the stamp.
+            // Groups are excluded because the provider sets them. The hash includes the password's salt, so the ETag
+            // cannot be used to guess passwords.
             Row::User(name) => self.access.users.get(name).map(|row| hash(&(&row.password, row.disabled, row.created_at))),
             Row::Role(name) => match Rank::of(name.as_str()) {
                 Some(rank) => Some(hash(&rank.word())),

@@ -1,5 +1,6 @@
-//! The rows of the replicated state. All of it is stored as MessagePack with field names: a new field
-//! needs `#[serde(default)]`.
+//! The tables and main rows of the replicated state.
+//!
+//! Everything is stored as MessagePack with field names, so a new field needs `#[serde(default)]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,118 +16,119 @@ use serde::{Deserialize, Serialize};
 use super::LEVEL;
 use crate::deployments::analysis::Traffic;
 
-/// The whole replicated state. Cloning costs a few pointers.
+/// The whole replicated state. A clone copies only a few pointers.
 ///
-/// Rows that change often are `Eq`: then an [`Arc`] that two states share is equal without a look at what is in it.
+/// Rows that change often implement `Eq`, so that an [`Arc`] shared by two states compares equal by pointer.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
     /// Raft index of the last command applied.
     pub index: u64,
     pub cluster: Option<Cluster>,
-    /// The servers of the control plane, by their Raft id.
+    /// The control plane's servers, by Raft ID.
     #[serde(default)]
     pub servers: OrdMap<u64, Arc<ServerRow>>,
-    /// Ids below were given once and never again: two servers under one id could split the cluster.
+    /// Lower IDs have been used and are never reused, because two servers with one ID could split the cluster.
     #[serde(default)]
     pub next_server: u64,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub tokens: OrdMap<TokenId, Arc<JoinToken>>,
     pub workloads: OrdMap<WorkloadKey, Arc<Workload>>,
-    /// The releases kept of each workload, newest [`RELEASES_KEPT`].
+    /// The newest [`RELEASES_KEPT`] releases of each workload.
     pub releases: OrdMap<(WorkloadKey, u64), Arc<Release>>,
     pub allocs: OrdMap<AllocId, Arc<Alloc>>,
     pub deployments: OrdMap<DeploymentId, Arc<Deployment>>,
-    /// Window of the newest [`EVENTS_KEPT`] events.
+    /// The newest [`EVENTS_KEPT`] events.
     pub events: OrdMap<(u64, u32), Arc<Event>>,
-    /// Answers that are kept so that a retry has one effect.
+    /// Results of recent requests, so that a retry takes effect only once.
     pub requests: OrdMap<optimus_common::ids::RequestId, Arc<Answered>>,
-    /// Slots whose copies could not run where they were placed, until one is ready.
+    /// Slots whose allocations have failed on their nodes. An entry is cleared when a replica becomes ready.
     #[serde(default)]
     pub failures: OrdMap<(WorkloadKey, u32), SlotFailures>,
-    /// At which index the endpoints of a workload last changed: their generation.
+    /// Each workload's endpoint generation: the index at which its endpoints last changed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub routes: OrdMap<WorkloadKey, u64>,
-    /// Who routes requests, by name.
+    /// Routers, by name.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub routers: OrdMap<String, RouterRow>,
-    /// What is known of each job beside its workload's row.
+    /// The scheduling state of each job.
     #[serde(default)]
     pub jobs: OrdMap<WorkloadKey, Arc<JobRow>>,
-    /// The runs kept of each job, by number.
+    /// Each job's stored runs, by number.
     #[serde(default)]
     pub runs: OrdMap<(WorkloadKey, u64), Arc<JobRun>>,
-    /// Whether copies are moved to even out the nodes. Unset: never by itself.
+    /// Rebalancing settings. `None` means no automatic rebalancing.
     #[serde(default)]
     pub rebalance: Option<RebalanceRow>,
-    /// What projects and environments may take together.
+    /// Resource quotas of projects and environments.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub quotas: OrdMap<super::QuotaKey, Arc<super::Quota>>,
-    /// How copies are laid out in the pools that say so.
+    /// Settings of the pools that have any.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub pools: OrdMap<optimus_common::Name, Arc<super::Pool>>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub secrets: OrdMap<super::SecretKey, Arc<super::Secret>>,
-    /// The keys of those environments that have secrets.
+    /// The data key of each environment that has secrets.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub vaults: OrdMap<super::VaultKey, Arc<super::Vault>>,
-    /// What projects are deployed to, and the rules there.
+    /// Environments and their rules.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub environments: OrdMap<super::EnvironmentKey, Arc<super::Environment>>,
-    /// Where volumes are.
+    /// Volumes and their nodes.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub volumes: OrdMap<super::VolumeKey, Arc<super::Volume>>,
-    /// How far those that read events by name have come.
+    /// Positions of named event subscribers.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub subscribers: OrdMap<String, super::Subscriber>,
-    /// Files that releases run from, or may.
+    /// Metadata of the files that releases run from, or may run from.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub artifacts: OrdMap<optimus_common::artifact::Digest, Arc<super::Artifact>>,
-    /// What is made of sources.
+    /// Builds, by ID.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub builds: OrdMap<optimus_common::BuildId, Arc<super::Build>>,
-    /// The backups of each workload, also of those that are gone.
+    /// The backup state of each workload, including removed workloads.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backups: OrdMap<WorkloadKey, Arc<super::BackupRow>>,
-    /// What opens the repositories of an environment.
+    /// The repository password of each environment.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_keys: OrdMap<super::VaultKey, Arc<super::BackupKey>>,
-    /// What lets the holder of the recovery key into all of them.
+    /// The key that gives the holder of the recovery key access to all repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<Arc<super::BackupKey>>,
-    /// Programs that are told of what happens.
+    /// Webhooks, by name.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub webhooks: OrdMap<Name, Arc<super::Webhook>>,
-    /// People, and what they may do.
+    /// Users, roles and credentials.
     #[serde(default, skip_serializing_if = "super::Access::is_default")]
     pub access: Arc<super::Access>,
-    /// Who did what.
+    /// The audit log.
     #[serde(default, skip_serializing_if = "super::Audit::is_default")]
     pub audit: Arc<super::Audit>,
-    /// Derived from the tables, rebuilt when a snapshot is read.
+    /// Derived from the tables, and rebuilt when a snapshot is loaded.
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }
 
 pub const RELEASES_KEPT: usize = 20;
 pub const EVENTS_KEPT: usize = 10_000;
-/// Ended deployments kept of each workload.
+/// Number of ended deployments kept per workload.
 pub const DEPLOYMENTS_KEPT: usize = 20;
-/// Most live join tokens, nodes, workloads and copies of one workload the state accepts.
+/// Maximum number of live join tokens.
 pub const TOKENS_MAX: usize = 1000;
-/// How long a port that a stranger held is avoided.
+/// Time for which a port is avoided after a foreign process held it.
 pub const PORT_BLOCKED_FOR: Span = Span::secs(300);
-/// Labels an operator gives a node.
+/// Maximum number of operator labels per node.
 pub const NODE_LABELS_MAX: usize = 100;
-/// Runs of all jobs that wait or are active.
+/// Maximum number of queued and active runs across all jobs.
 pub const RUNS_MAX: usize = 2000;
-/// The pool of nodes that were given none.
+/// The pool of nodes that have no explicit pool.
 pub const DEFAULT_POOL: &str = "default";
-/// Servers the state accepts: 5 voters, and their replacements while they change places.
+/// Maximum number of servers: 5 voters, plus their replacements during a changeover.
 pub const SERVERS_MAX: usize = 16;
-/// Routers that say what they have taken on.
+/// Maximum number of routers that acknowledge endpoints.
 pub const ROUTERS_MAX: usize = 256;
 pub const NODES_MAX: usize = 10_000;
 pub const WORKLOADS_MAX: usize = 100_000;
+/// Maximum number of replicas per workload.
 pub const COPIES_MAX: u32 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -135,23 +137,24 @@ pub struct Cluster {
     pub created_at: Timestamp,
     /// Certificate of the cluster CA, DER.
     pub ca_certificate: Vec<u8>,
-    /// Its private key, sealed with the root key, which is never in this state.
+    /// The CA's private key, encrypted with the root key, which is never part of the state.
     pub ca_key_sealed: Vec<u8>,
-    /// Gates commands: a new kind is proposed only once every server decodes it.
+    /// The cluster version. A new kind of command is proposed only once every server can decode it.
     pub version: u32,
-    /// Which CA signs, and the one that takes its place.
+    /// The number of the signing CA, and any rotation in progress.
     #[serde(default)]
     pub authorities: super::authority::Authorities,
-    /// It was restored, and nobody has said yet that it may go on.
+    /// Set after a restore, until an operator resumes the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest: Option<Rest>,
 }
 
-/// Meanwhile nothing is decided, and agents are told nothing: what runs goes on as it is.
+/// Hold after a cluster restore: scheduling and desired-set updates pause, and workloads keep running.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rest {
     pub since: Timestamp,
-    /// Copies that run and are in no table, by their nodes; at most [`STRANGERS_MAX`]. They will be stopped.
+    /// Running allocations that are not in the restored state, with their nodes; at most [`UNKNOWN_ALLOCS_MAX`]. They
+    /// will be stopped.
     #[serde(default)]
     pub strangers: BTreeSet<(NodeId, AllocId)>,
 }
@@ -159,7 +162,8 @@ pub struct Rest {
 pub const STRANGERS_MAX: usize = 10_000;
 
 impl Cluster {
-    /// What each server keeps of it in its own record, which stays small: thousands of copies may be strangers.
+    /// Returns the row without its recovery hold, for each server's local record. The hold can list thousands of
+    /// allocations, and the record must stay small.
     pub fn without_rest(&self) -> Cluster {
         let Cluster { id, created_at, ca_certificate, ca_key_sealed, version, authorities, rest: _ } = self;
         Cluster {
@@ -179,17 +183,18 @@ impl State {
         self.cluster.as_ref().is_some_and(|cluster| cluster.rest.is_some())
     }
 
-    /// Whether this build may go on with the state.
+    /// Checks that this build supports the state's cluster version.
     ///
     /// # Errors
-    /// When it is for a later one.
+    /// Fails if the cluster version is newer than this build.
     pub fn check_version(&self) -> Result<(), TooNew> {
         let cluster = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
         if cluster > LEVEL { Err(TooNew { cluster }) } else { Ok(()) }
     }
 }
 
-/// Of commands and rows of a later version this build would read a part, and keep another state than the other servers.
+/// The cluster version is too new. This build would read only part of the commands and rows, and diverge from the other
+/// servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster is at version {cluster} and this build understands none above {LEVEL}: install the optimus that its servers run")]
 pub struct TooNew {
@@ -200,28 +205,28 @@ pub struct TooNew {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServerRow {
     pub id: u64,
-    /// Its host's name.
+    /// The server's host name.
     pub name: String,
-    /// `host:port` (UDP) where its peers and agents reach it.
+    /// UDP `host:port` for peers and agents.
     pub address: String,
-    /// `host:port` of its API.
+    /// `host:port` of the API.
     pub api: String,
-    /// SHA-256 of its public key. Peers refuse every other key under its id.
+    /// SHA-256 of the server's public key. Peers reject any other key for its ID.
     pub key_fingerprint: Vec<u8>,
-    /// What it runs, for people.
+    /// Software version, for display.
     pub version: String,
-    /// The highest [`Cluster::version`] it understands.
+    /// The highest [`Cluster::version`] that the server supports.
     pub level: u32,
     pub joined_at: Timestamp,
-    /// It is to lose its vote and then its row.
+    /// The server is being removed: it first loses its vote, then its row.
     #[serde(default)]
     pub leaving: bool,
-    /// Number of the newest CA it trusts, and of the one that signed its certificate, as it told.
+    /// Number of the newest CA that the server reports trusting. `ca_signer` is the CA that signed its certificate.
     #[serde(default)]
     pub ca_trusted: u32,
     #[serde(default)]
     pub ca_signer: u32,
-    /// How far its clock is ahead of the leader's, in milliseconds; only while that is worth telling.
+    /// Milliseconds by which the server's clock is ahead of the leader's. Set only while the skew is significant.
     #[serde(default)]
     pub clock_skew_ms: Option<i64>,
 }
@@ -232,31 +237,31 @@ pub struct Node {
     pub facts: NodeFacts,
     pub joined_at: Timestamp,
     pub up: bool,
-    /// When `up` last changed.
+    /// Time at which `up` last changed.
     pub changed_at: Timestamp,
     pub certificate_expires_at: Timestamp,
     /// SHA-256 of the public key the node was certified with.
     pub key_fingerprint: Vec<u8>,
     #[serde(default)]
     pub cordoned: bool,
-    /// Ports on the host that a stranger held when a copy wanted them, and until when we avoid them.
+    /// Ports that a foreign process held when an allocation needed them, each with the time until which it is avoided.
     #[serde(default)]
     pub blocked_ports: OrdMap<u16, Timestamp>,
-    /// Number of the newest CA it trusts, and of the one that signed its certificate, as it told.
+    /// Number of the newest CA that the node reports trusting. `ca_signer` is the CA that signed its certificate.
     #[serde(default)]
     pub ca_trusted: u32,
     #[serde(default)]
     pub ca_signer: u32,
-    /// How far its clock is ahead of the servers', in milliseconds; only while that is worth telling.
+    /// Milliseconds by which the node's clock is ahead of the servers'. Set only while the skew is significant.
     #[serde(default)]
     pub clock_skew_ms: Option<i64>,
-    /// Set by operators; over the labels of its facts.
+    /// Labels set by operators. They override the labels in `facts`.
     #[serde(default)]
     pub labels: OrdMap<String, String>,
-    /// Set by operators, over that of its facts. Unset in both: [`DEFAULT_POOL`].
+    /// Pool set by an operator. It overrides the pool in `facts`; without either, the pool is [`DEFAULT_POOL`].
     #[serde(default)]
     pub pool: Option<Name>,
-    /// It is being emptied, or has been.
+    /// The node's current or completed drain.
     #[serde(default)]
     pub drain: Option<Drain>,
 }
@@ -269,7 +274,7 @@ pub struct JoinToken {
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
     pub uses_left: u32,
-    /// What its holder may become.
+    /// The role that the token's holder can join as.
     #[serde(default, skip_serializing_if = "Role::is_agent")]
     pub role: Role,
 }
@@ -277,30 +282,30 @@ pub struct JoinToken {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     pub key: WorkloadKey,
-    /// Release that should run.
+    /// The target release, which should be running.
     pub release: u64,
-    /// Highest release number ever given.
+    /// The highest release number assigned so far.
     pub newest: u64,
-    /// The last release that was deployed with success.
+    /// The last release that was deployed successfully.
     #[serde(default)]
     pub stable: Option<u64>,
     pub copies: u32,
     pub stopped: bool,
-    /// Removed once its last copy is gone.
+    /// The workload is removed once its last replica is gone.
     pub removing: bool,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
     pub revision: u64,
-    /// The newest deployment that has begun.
+    /// The newest deployment that has started.
     #[serde(default)]
     pub deployment: Option<DeploymentId>,
-    /// One that may not begin yet.
+    /// A deployment that may not start yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<DeploymentId>,
 }
 
 impl Workload {
-    /// Follows from what never changes of it.
+    /// Derives the workload's ID from its immutable fields.
     pub fn id(&self) -> WorkloadId {
         let hash = blake3::hash(format!("workload {}\0{}", self.key, self.created_at.0).as_bytes());
         let mut bytes = [0; 16];
@@ -309,7 +314,7 @@ impl Workload {
     }
 }
 
-/// Immutable.
+/// An immutable version of a workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     pub key: WorkloadKey,
@@ -318,27 +323,27 @@ pub struct Release {
     #[serde(default)]
     pub source: Option<Arc<str>>,
     pub created_at: Timestamp,
-    /// Its copies are started afresh, even where the spec would allow to change those of another release in place.
+    /// Replicas must restart for this release, even if the spec would allow an in-place update.
     #[serde(default, skip_serializing_if = "is_false")]
     pub fresh: bool,
-    /// The versions of its secrets, so that going back to it brings them back as well.
+    /// Pinned versions of the release's secrets, so that a rollback restores them too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
-    /// Its environment has not let it in yet: whoever starts it has to wait for that.
+    /// The environment has not admitted this release yet, so anything that starts it must wait for that.
     #[serde(default, skip_serializing_if = "is_false")]
     pub held: bool,
-    /// The release of another environment that it is.
+    /// The release of another environment from which this one was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<super::Origin>,
 }
 
 impl Release {
-    /// Copies of both are the same, down to the secrets they were given.
+    /// Returns whether both releases have the same spec and secret versions.
     pub fn runs_as(&self, other: &Release) -> bool {
         self.spec == other.spec && self.secrets == other.secrets
     }
 
-    /// Whether a copy of this one would have to start anew to have the versions of secrets that `spec` comes with.
+    /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
     pub fn starts_otherwise(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
         let needs = |name: &String| self.spec.starts_with_secret(name) || spec.starts_with_secret(name);
         self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs(name))
@@ -349,6 +354,7 @@ fn is_false(given: &bool) -> bool {
     !given
 }
 
+/// An allocation: the scheduler's record of one replica placed on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alloc {
     pub id: AllocId,
@@ -356,55 +362,55 @@ pub struct Alloc {
     pub index: u32,
     pub release: u64,
     pub node: NodeId,
-    /// Host port of each port of the spec, in its order.
+    /// The host port for each of the spec's ports, in spec order.
     pub ports: Vec<(String, u16)>,
-    /// Devices given to it: kind and id of each.
+    /// Kind and ID of each assigned device.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<(String, String)>,
-    /// Desired: false means stop. Written by the reconciler only.
+    /// Desired state; `false` means stop. Only the reconciler writes it.
     pub run: bool,
-    /// Why it should not run.
+    /// The reason why the allocation should stop.
     #[serde(default)]
     pub stop_reason: Option<Reason>,
     pub created_at: Timestamp,
-    /// Observed: the last report of its agent, but for `ready_since`, which is the time the report was
-    /// committed: the clocks of hosts differ, and `min_ready` is counted by the leader's. Written by reports only.
+    /// Observed state: the agent's last report. Only reports write it. `ready_since` is replaced by the report's commit
+    /// time, because node clocks differ and `min_ready` is measured by the leader's clock.
     #[serde(default)]
     pub status: Option<Arc<AllocStatus>>,
-    /// It is to move to another node: replaced like a copy of an older release, and no failure.
+    /// Marked for migration. It is replaced like a replica of an older release, and does not count as a failure.
     #[serde(default, skip_serializing_if = "is_false")]
     pub migrate: bool,
-    /// Since when it gets no new requests, on its way to be stopped.
+    /// Time since which the allocation gets no new requests, before it is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub draining_since: Option<Timestamp>,
-    /// The first generation of endpoints without it.
+    /// The first endpoint generation without this allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unrouted_at: Option<u64>,
 }
 
 pub use super::operations::*;
 
-/// How often in a row copies of one slot could not run where they were placed. Spaces the next tries.
+/// Consecutive failures of a slot's allocations on their nodes. Determines the backoff before the next placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotFailures {
     pub release: u64,
     pub count: u32,
     pub last_at: Timestamp,
-    /// Where that was, the newest last: others are tried first. At most [`FAILED_NODES_KEPT`].
+    /// Nodes on which the failures occurred, newest last; at most [`FAILED_NODES_KEPT`]. Other nodes are tried first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeId>,
-    /// The same of the release beside it, where copies of two are tried.
+    /// The record for a second release, when two run side by side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<Box<SlotFailures>>,
 }
 
 impl SlotFailures {
-    /// What is known of one release.
+    /// Returns the record for one release.
     pub fn of(&self, release: u64) -> Option<&SlotFailures> {
         if self.release == release { Some(self) } else { self.other.as_deref().filter(|other| other.release == release) }
     }
 
-    /// What is known of the other one.
+    /// Returns the record without the failures of `release`.
     pub fn without(mut self, release: u64) -> Option<SlotFailures> {
         let other = self.other.take().filter(|other| other.release != release);
         if self.release == release { other.map(|other| *other) } else { Some(SlotFailures { other, ..self }) }
@@ -425,80 +431,80 @@ pub struct Deployment {
     pub created_at: Timestamp,
     #[serde(default)]
     pub ended_at: Option<Timestamp>,
-    /// Longest time without progress.
+    /// Maximum time without progress.
     pub deadline: Span,
-    /// Most copies that were ready at once, and when that number last grew.
+    /// The highest number of replicas that were ready at once. `progress_at` is when it last grew.
     pub progress: u32,
     pub progress_at: Timestamp,
     #[serde(default)]
     pub reason: Option<Reason>,
-    /// When its phase began.
+    /// Start time of the current phase.
     #[serde(default)]
     pub since: Option<Timestamp>,
     #[serde(default = "rolling")]
     pub strategy: Strategy,
-    /// Which of the canary's steps it is at; of a blue-green one: 1 once the old set may go.
+    /// Index of the current canary step. For blue-green, 1 once the old replicas may stop.
     #[serde(default)]
     pub step: u32,
-    /// Percent of the traffic its release has; unset: each copy has the same.
+    /// Percentage of traffic sent to the new release. `None` weights all replicas equally.
     #[serde(default)]
     pub weight: Option<u32>,
     #[serde(default)]
     pub paused: Option<Pause>,
-    /// Canaries were promoted: the rest may follow.
+    /// The canaries were promoted, so the remaining replicas may be replaced.
     #[serde(default)]
     pub promoted: bool,
-    /// Somebody called it off: it ends as cancelled once the release before runs again.
+    /// A user aborted the deployment. It ends as cancelled once the previous release runs again.
     #[serde(default)]
     pub called_off: bool,
-    /// Copies before it; what it goes back to.
+    /// The replica count before the deployment, which a rollback restores.
     #[serde(default)]
     pub from_copies: Option<u32>,
-    /// How often copies that had proved themselves were no longer ready.
+    /// Number of times that healthy replicas became unready again.
     #[serde(default)]
     pub relapses: u32,
-    /// It has been found fit to begin.
+    /// The deployment has passed its preflight checks.
     #[serde(default)]
     pub prepared: bool,
-    /// What nodes do not have yet of what it runs from.
+    /// The reason why nodes do not have the image or artifact yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<Reason>,
-    /// The copy that runs, or ran, its release command. Set once.
+    /// The allocation that runs or ran the release command. Set only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_step: Option<AllocId>,
-    /// Somebody let it begin.
+    /// The approval that admitted the deployment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<super::Approval>,
-    /// What routers counted since the present step began.
+    /// The routers' counts since the current step began.
     #[serde(default, skip_serializing_if = "is_nothing")]
     pub traffic: Traffic,
-    /// The way so far. Empty of those that began when a server did not know of it.
+    /// History of phases and traffic weights. Empty if the deployment began before all servers supported it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub way: Vec<Passed>,
-    /// Who asked for it, as the audit log calls them.
+    /// The requester, as named in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
-    /// The build it waits for, or waited for, before it began.
+    /// The build that the deployment waits or waited for before starting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<optimus_common::BuildId>,
 }
 
-/// A phase a deployment entered, or another share of the traffic it got.
+/// An entry in a deployment's history: a new phase or traffic weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passed {
     pub at: Timestamp,
     pub phase: DeploymentPhase,
     pub weight: Option<u32>,
-    /// How many of 1000 requests went to its release while it had this share, as routers counted them.
+    /// Requests per 1000 that went to the new release at this weight, as counted by routers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted: Option<u32>,
 }
 
-/// Most of them that are kept of one deployment: the first.
+/// Maximum number of history entries per deployment. Later entries are dropped.
 const WAY_MAX: usize = 64;
 
 impl Deployment {
-    /// Adds where it stands to its way, if that is new.
+    /// Appends the current phase and weight to the history if they have changed.
     pub(super) fn pass(&mut self, at: Timestamp) {
         let now = (self.phase, self.weight);
         if self.way.len() < WAY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != now) {
@@ -506,7 +512,7 @@ impl Deployment {
         }
     }
 
-    /// Routers are about to count anew, at another share: what they counted at this one stays in its way.
+    /// Stores the measured traffic share in the history and resets the counts, before the weight changes.
     pub(super) fn close_count(&mut self) {
         let (new, old) = (u128::from(self.traffic.new.requests), u128::from(self.traffic.old.requests));
         let weight = self.weight;
@@ -525,15 +531,15 @@ fn rolling() -> Strategy {
     Strategy::Rolling
 }
 
-/// One that sends requests to copies.
+/// A router, which sends requests to replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouterRow {
-    /// It has taken on all endpoints up to this index.
+    /// The router has acknowledged all endpoints up to this index.
     pub generation: u64,
     pub heard_at: Timestamp,
 }
 
-/// Somebody paused a deployment.
+/// A user's pause of a deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
     pub since: Timestamp,
@@ -547,9 +553,9 @@ pub struct Event {
     pub n: u32,
     pub at: Timestamp,
     pub kind: EventKind,
-    /// What it is about: `shop/prod/web`, `shop/prod/web-0`, `node/host-1`.
+    /// The object that the event is about, such as `shop/prod/web`, `shop/prod/web-0` or `node/host-1`.
     pub subject: String,
-    /// In words, if not every server knew values when it happened.
+    /// The message text, used if not all servers supported structured details when the event occurred.
     pub message: String,
     #[serde(default)]
     pub reason: Option<Reason>,
@@ -597,7 +603,7 @@ pub enum EventKind {
     NodeDrained,
     Rebalanced,
     SecretSet,
-    /// Somebody went into a copy.
+    /// A user attached to a replica.
     CopyEntered,
     Backup,
     EnvironmentChanged,
@@ -607,12 +613,12 @@ pub enum EventKind {
     Build,
 }
 
-/// The answer a request got, for its retries.
+/// The stored result of a request, returned for its retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
     pub at: Timestamp,
     pub index: u64,
-    /// Digest of the request's body, so that another body under the same key is told apart.
+    /// Digest of the request body, to detect a different body under the same key.
     pub digest: Vec<u8>,
     pub answer: super::Applied,
 }

@@ -1,7 +1,7 @@
-//! What the audit log tells of something at one moment.
+//! Snapshots of objects for the audit log.
 //!
-//! Values, which become words when somebody reads them: servers of two versions may word them differently, but must hold, and
-//! hash, the same.
+//! Snapshots are stored as values and formatted when read. Servers of different versions may word them differently, but
+//! must store and hash the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Binding, Layout, Quota};
 use crate::access::Scope;
 
-/// What a request is about that does not say so in its path.
+/// The subject of a request whose path does not identify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Named {
     Workloads(Vec<WorkloadKey>),
@@ -37,7 +37,7 @@ impl fmt::Display for Named {
     }
 }
 
-/// Nothing secret is in here: of a secret, when it was set.
+/// The state of an object at one moment. It contains no secrets, only the version or time at which a secret was set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
     Absent,
@@ -55,7 +55,7 @@ pub enum Told {
         roles: Vec<(Name, Scope)>,
     },
     Role(BTreeSet<String>),
-    /// A role that somebody has.
+    /// A role binding.
     Has {
         role: Name,
         scope: Scope,
@@ -66,13 +66,13 @@ pub enum Told {
         address: String,
     },
     Provider(Box<ToldProvider>),
-    /// Whom tokens of copies say they are from.
+    /// The issuer of workload identity tokens.
     Issuer(String),
     Environment(Box<EnvironmentRules>),
     Pool(Layout),
     Volume {
         node: NodeId,
-        /// Unset: that node is gone.
+        /// The node's name, or `None` if the node is gone.
         name: Option<String>,
     },
     Rebalance {
@@ -95,7 +95,7 @@ pub enum Told {
         name: String,
         leaving: bool,
     },
-    /// A key of backups, by when it was made.
+    /// A backup key, identified by its creation time.
     BackupKey(Timestamp),
 }
 
@@ -128,7 +128,7 @@ pub struct ToldProvider {
     pub name_claim: String,
     pub groups_claim: String,
     pub require: BTreeMap<String, String>,
-    /// The first half of the certificates' hash, in hex.
+    /// The first 16 hex digits of the hash of the CA certificates.
     pub ca: Option<String>,
     pub acts_as: Option<UserName>,
 }
@@ -189,7 +189,7 @@ impl fmt::Display for Told {
     }
 }
 
-/// What is known under a name: `from a and b`. Nothing, if there is none.
+/// Formats labelled values, such as `from a and b`. Returns `None` if there are no values.
 fn said<T: ToString>(what: &str, values: impl IntoIterator<Item = T>) -> Option<String> {
     let values: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     (!values.is_empty()).then(|| format!("{what} {}", values.join(" and ")))

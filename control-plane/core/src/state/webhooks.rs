@@ -1,4 +1,4 @@
-//! Other programs that are told of what happens.
+//! Stored webhooks and their delivery status.
 
 use std::sync::Arc;
 
@@ -9,35 +9,37 @@ use serde::{Deserialize, Serialize};
 use super::{SecretKey, SecretVersion, Vault, VaultKey};
 
 pub const WEBHOOKS_MAX: usize = 50;
-/// Longest reason kept of a try that failed.
+/// Maximum stored length of a delivery error.
 pub const WEBHOOK_WHY_MAX: usize = 200;
 
-/// One that is told.
+/// A webhook, which receives events over HTTP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// Its address and what signs what it is sent. Whoever knows the address of a chat's webhook may write there.
+    /// The encrypted URL and signing secret. The URL is secret because anyone who knows a chat's webhook URL can post
+    /// to it.
     pub sealed: Arc<SecretVersion>,
-    /// Of the address, for people.
+    /// Host of the webhook URL, for display. The full URL is secret.
     pub host: String,
     pub form: WebhookForm,
-    /// In the words of a list's filter.
+    /// Event filter, in the syntax of list filters.
     pub filter: String,
-    /// Index at which it was set: what was sent to the one before says nothing of this one.
+    /// Index at which the webhook was configured. Delivery results for an earlier revision are ignored.
     #[serde(default)]
     pub revision: u64,
     pub changed_at: Timestamp,
-    /// It was told of every event up to this one that it is to be told of.
+    /// Delivery cursor: all matching events up to this one have been delivered.
     #[serde(default)]
     pub told: (u64, u32),
     #[serde(default)]
     pub last_told_at: Option<Timestamp>,
-    /// Since when no try has gone well, and why the last one did not.
+    /// Time since which all deliveries have failed, and the last error.
     #[serde(default)]
     pub failing: Option<(Timestamp, String)>,
 }
 
 impl Webhook {
-    /// What its address is sealed as. No secret of a workload has a space in its name.
+    /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
+    /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
         SecretKey { vault: VaultKey::of_the_cluster(), name: format!("webhook {name}") }
     }
@@ -45,24 +47,24 @@ impl Webhook {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WebhookChange {
-    /// From now on it is told; of what happened before it is not.
+    /// Creates or replaces a webhook. It receives only later events.
     Set {
         name: Name,
         hook: Webhook,
-        /// The key that its address is sealed with.
+        /// The data key that encrypts the URL.
         vault: Option<Vault>,
     },
     Remove {
         name: Name,
     },
-    /// The leader has tried, or has found nothing to tell for long.
+    /// Records a delivery attempt by the leader, or advances the cursor after a long time without matching events.
     Told {
         name: Name,
         revision: u64,
         told: (u64, u32),
-        /// Why it was not taken.
+        /// The error, if the delivery failed.
         failed: Option<String>,
-        /// Whether there was anything to tell.
+        /// Whether there was anything to deliver.
         tried: bool,
     },
 }

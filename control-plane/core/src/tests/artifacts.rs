@@ -1,4 +1,4 @@
-//! Artifacts are deployed once most servers hold them, and kept while they are named.
+//! Artifacts can be deployed once a majority of servers hold them, and are kept while referenced.
 
 use optimus_common::artifact::Digest;
 use optimus_common::spec::WorkloadSpec;
@@ -29,7 +29,7 @@ fn an_artifact_is_deployed_once_most_servers_hold_it() {
     world.apply(held(1, servers[1], Bytes(5)));
     assert!(matches!(world.deploy("web", spec.clone()), Applied::Deployed { .. }));
 
-    // A server that lost its disk, and one that left, hold nothing.
+    // A server that lost its disk or left the cluster is no longer a holder.
     world.apply(Command::Artifact(ArtifactChange::Lost { digest: Digest([1; 32]), server: servers[0] }));
     world.apply(Command::RemoveServer { id: servers[1] });
     world.apply(Command::ForgetServer { id: servers[1] });

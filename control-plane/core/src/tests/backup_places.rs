@@ -1,4 +1,4 @@
-//! Backups in several places: who works on which repository, what is copied and removed where, and who gets in.
+//! Backups with several destinations: node selection, replication, retention and repository access.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// A cluster with three hosts and a workload whose volume is on `host-0`.
+/// Builds a cluster with three nodes and a workload whose volume is on `host-0`.
 fn world(to: Option<&str>, copies_to: &[&str]) -> World {
     world_with(to, copies_to, |_| ())
 }
@@ -55,8 +55,8 @@ impl World {
         self.apply(Command::Backup { key: key("db"), step });
     }
 
-    /// The leader's steps until there is nothing more to do, with agents that do what they are asked to; `fails` says which
-    /// tasks they cannot. What was worked on, and where.
+    /// Runs backup scheduling until idle, with agents that complete every task except those matching `fails`. Returns
+    /// the executed tasks and their nodes.
     fn settle_backups(&mut self, fails: impl Fn(&BackupTask) -> bool) -> Vec<(BackupTask, NodeId)> {
         let mut done = Vec::new();
         for _ in 0..100 {
@@ -141,7 +141,7 @@ fn each_place_has_a_copy_and_keeps_as_many_as_the_policy_says() {
     }
     assert!(world.row().originals().count() <= 3);
     assert!(world.row().points.last().unwrap().copy_of.is_none(), "the newest is an original");
-    // Where one of several repositories is cleaned up, it is done by who has it.
+    // Retention in a repository runs on the node that hosts it.
     for (task, node) in done {
         if let BackupTask::Forget { copies_in, .. } = task {
             assert_eq!(node, if copies_in.as_deref() == Some("node:host-1") { host(1) } else { host(0) });
@@ -262,7 +262,7 @@ fn a_log_with_a_gap_gets_a_backup_to_go_on_from() {
     world.now = world.now + Span::secs(600);
     let asked = step(&world, gap).unwrap();
     for _ in 0..2 {
-        world.apply(Command::Backup { key: key("db"), step: asked.clone() }); // by two leaders, say
+        world.apply(Command::Backup { key: key("db"), step: asked.clone() }); // For example, by two leaders.
     }
     assert_eq!(step(&world, gap), None, "it is under way");
     world.settle_backups(|_| false);
@@ -388,7 +388,7 @@ fn a_removed_workload_leaves_nothing_once_its_backups_are_let_go_and_no_run_is_t
         }
         let all = world.row().points.iter().map(|point| point.snapshot.clone()).collect();
         let_go(&mut world, all);
-        let removed = usize::from(!is_node_lost); // there is nobody who could
+        let removed = usize::from(!is_node_lost); // No node is left to run the removal.
         assert_eq!(removals(&world.settle_backups(|_| false)), removed);
         runs.insert(world.row().run(2).unwrap().id);
         world.now = world.now + Span(8 * DAY.0);
@@ -420,7 +420,7 @@ fn what_is_lost_with_a_backup_besides_it_is_said() {
     Arc::make_mut(&mut row.points[2]).continuous = false;
     world.state.backups.insert(key("db"), Arc::new(row));
     assert!(lost(&world, &[0, 1]).contains("continues no other"), "{}", lost(&world, &[0, 1]));
-    // A restore that waits for its turn needs what it was asked for.
+    // A queued restore protects its backup from deletion.
     let task = BackupTask::Restore { snapshot: made[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
     let run = RunId(world.next_id());
     world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });

@@ -1,4 +1,4 @@
-//! Backups over days: trials, checks part by part, targets, and which backup a moment belongs to.
+//! Backups over several days: restore drills, incremental checks, RPO and RTO targets, and point-in-time selection.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,12 @@ pub(super) fn policy() -> BackupPolicy {
     BackupPolicy { keep, ..BackupPolicy::default() }
 }
 
-/// A workload with a volume, and an agent that does what its leader asks, or fails at it.
+/// A workload with a volume, and a model agent that completes or fails backup tasks.
 struct Safe {
     world: World,
     fails: bool,
     restore_takes: Span,
-    /// How far the clock of its node is.
+    /// How far the node's clock is ahead.
     ahead: Span,
     done: Vec<(Timestamp, BackupTask)>,
 }
@@ -47,7 +47,7 @@ impl Safe {
         self.work();
     }
 
-    /// What there is to do now, to its end.
+    /// Runs all backup work that is due now.
     fn work(&mut self) {
         for _ in 0..20 {
             let now = self.world.now;
@@ -150,7 +150,7 @@ fn backups_are_tried_as_often_as_asked_and_sooner_after_a_failure() {
     (safe.fails, safe.restore_takes) = (false, Span::secs(1200));
     safe.pass(7);
     assert_eq!(safe.times(is_drill), 4);
-    safe.pass(25); // until the next check has gone well
+    safe.pass(25); // Wait until the next check has succeeded.
     assert!(safe.concern().unwrap().contains("a restore takes 20m"), "{:?}", safe.concern());
 }
 
@@ -179,7 +179,7 @@ fn nothing_begins_by_itself_outside_of_its_part_of_the_day() {
     assert_eq!(hours, BTreeSet::from([0, 1, 2, 3, 4, 5, 22, 23]));
     assert_eq!(safe.times(is_backup), 24, "one an hour, and one for all of a day");
     assert!(safe.done.len() > 24, "checks, too");
-    // What waited too long for its turn waits for the evening, and does not stop what somebody asks for.
+    // A scheduled run that missed the window waits for the evening and does not block manual requests.
     safe.pass(12);
     let step = BackupStep::Ask { id: optimus_common::RunId(id(7)), task: BackupTask::Backup, trigger: Trigger::Schedule };
     safe.world.apply(Command::Backup { key: key("db"), step });
@@ -217,7 +217,7 @@ fn a_backup_that_could_not_begin_in_time_is_left_out_or_made_up_for() {
         let schedule = Schedule { missed, ..Schedule::of("0 3 * * *") };
         let mut safe = Safe::new(BackupPolicy { schedule: Some(schedule), ..policy() });
         safe.work();
-        safe.world.now = Timestamp(3 * HOUR.0) + Span::secs(600); // until now nobody led
+        safe.world.now = Timestamp(3 * HOUR.0) + Span::secs(600); // There was no leader until now.
         safe.work();
         assert_eq!(safe.done.len(), made);
         let events = safe.world.state.events.values();
@@ -244,7 +244,7 @@ fn a_workload_says_which_of_its_backups_was_proved() {
     says(&safe, &format!("that of {} was restored on trial 2h ago, in 1m", point.at));
 }
 
-/// The one before may have committed it and not lived to know.
+/// The previous leader may have committed a step and failed before learning of it.
 #[test]
 fn what_two_leaders_decide_of_an_instant_is_one_backup() {
     let mut safe = Safe::new(BackupPolicy { schedule: Some(Schedule::of("0 * * * *")), ..policy() });
@@ -289,12 +289,12 @@ fn a_moment_belongs_to_the_history_that_was_the_present_then() {
     let began = safe.world.now;
     for _ in 0..3 {
         safe.pass(10);
-        safe.ask(BackupTask::Backup); // at 10, 20 and 30 hours
+        safe.ask(BackupTask::Backup); // At 10, 20 and 30 hours.
     }
     let first = safe.row().points[0].snapshot.clone();
     let until = Some(began + Span::secs(15 * 3600));
     safe.pass(5);
-    // Its copies would have to stop first, which this agent does not wait for: no volume of a workload that is stopped.
+    // Stop the workload first, because this model agent does not wait for the restore to stop the replicas.
     safe.world.apply(Command::StopWorkload { key: key("db") });
     safe.world.run(3);
     safe.ask(BackupTask::Restore { snapshot: first, paths: vec![], in_place: true, until, into: None, on: None });
@@ -311,7 +311,7 @@ fn a_workload_that_does_not_start_on_what_was_restored_gets_back_what_it_had() {
         let mut safe = Safe::new(policy());
         safe.ask(BackupTask::Backup);
         if !starts {
-            safe.world.behaviour.insert(2, Behaviour::Crashes); // the release of its restart
+            safe.world.behaviour.insert(2, Behaviour::Crashes); // Release 2 is created by the restart.
         }
         let snapshot = safe.row().points[0].snapshot.clone();
         safe.ask(BackupTask::Restore { snapshot, paths: vec![], in_place: true, until: None, into: None, on: None });
@@ -411,7 +411,7 @@ fn directories_are_backed_up_where_the_workload_runs_and_those_of_nobody_where_t
     let save = BackupTask::Save { node: other, directories: vec!["/srv/old".into()] };
     assert_eq!(backups::saved_by(&world.state, &key("old"), &save), (vec![], vec!["/srv/old".to_owned()]));
     assert_eq!(ask(&mut world, save, "old"), BackupStep::Enter { number: 1, phase: BackupPhase::Working, node: other });
-    // On several nodes each copy has others.
+    // Replicas on several nodes each have different directories.
     let mut world = World::new(2);
     world.deploy("db", spec_of(2));
     world.run(3);
@@ -432,7 +432,7 @@ fn a_backup_that_is_called_off_ends_where_it_is_and_what_was_stopped_for_it_runs
     cancel(&mut safe, 1);
     safe.world.run(5);
     assert_eq!((phase(&safe, 1), safe.world.ready("db")), (BackupPhase::Cancelled, 1));
-    // While an agent works on it, that is told, and says when it has ended.
+    // An agent that is working on the run gets the cancellation and reports when it has ended.
     safe.ask(BackupTask::Backup);
     safe.world.run(2);
     let decide = |safe: &Safe| backups::decide(&safe.world.state, safe.world.now, &mut || DeploymentId(id(9)));
@@ -447,7 +447,7 @@ fn a_backup_that_is_called_off_ends_where_it_is_and_what_was_stopped_for_it_runs
     safe.world.run(5);
     assert_eq!((phase(&safe, 2), safe.world.ready("db"), safe.concern()), (BackupPhase::Cancelled, 1, None));
     assert_eq!(safe.row().lost(), [1, 2].map(|number| safe.row().run(number).unwrap().id), "what they have left all the same goes");
-    // It may have been done when somebody did not want it any more.
+    // The run may already have finished when it is cancelled.
     safe.fails = false;
     safe.ask(BackupTask::Backup);
     safe.world.run(2);
@@ -469,7 +469,7 @@ fn a_backup_for_which_a_workload_had_to_rest_is_none_if_somebody_has_started_it(
     let before = safe.world.state.clone();
     let was_disturbed = |now: &State, run: &BackupRun| backups::was_disturbed(&before, now, &key("db"), run);
     assert!(!was_disturbed(&before, &run));
-    // Whatever its policy says from then on, and also if it was at rest already.
+    // This holds whatever the new policy is, and also if the workload was already stopped.
     let at_rest = BackupRun { stopped: false, ..BackupRun::clone(&run) };
     for policy in [BackupPolicy { consistency: Consistency::Stopped, ..policy() }, policy()] {
         let mut spec = WorkloadSpec::clone(&safe.world.state.release(&key("db"), 1).unwrap().spec);
@@ -477,7 +477,7 @@ fn a_backup_for_which_a_workload_had_to_rest_is_none_if_somebody_has_started_it(
         safe.world.deploy("db", spec);
         assert!(was_disturbed(&safe.world.state, &run) && was_disturbed(&safe.world.state, &at_rest));
     }
-    // What was saved while it ran is no worse for a policy that came later.
+    // A backup of a running workload is not invalidated by a later policy.
     let frozen = safe.world.state.clone();
     let spec = WorkloadSpec::clone(&frozen.release(&key("db"), 1).unwrap().spec);
     safe.world.deploy("db", spec);

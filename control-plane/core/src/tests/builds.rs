@@ -1,4 +1,4 @@
-//! A release that has to be built first: the build chooses its node, survives it, and is not done twice.
+//! Releases that need a build: node selection, retries after node loss, and build caching.
 
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
@@ -17,7 +17,7 @@ fn to_build(source: Digest) -> WorkloadSpec {
     WorkloadSpec { artifact: Some(source), build: Some(plan), ..spec() }
 }
 
-/// Nodes with Node.js, and both artifacts on the server.
+/// Builds a cluster whose nodes have Node.js and whose server holds the artifacts.
 fn world(nodes: usize) -> World {
     let mut world = World::new(nodes);
     let server = *world.state.servers.keys().next().unwrap();
@@ -33,7 +33,7 @@ fn world(nodes: usize) -> World {
 }
 
 impl World {
-    /// The leader looks at builds until it has nothing more to say; gives what agents should be working on.
+    /// Runs build scheduling until idle. Returns the builds that agents should be working on.
     fn build(&mut self) -> Vec<(NodeId, Arc<Build>)> {
         loop {
             let decision = decide(&self.state, self.now);
@@ -66,7 +66,7 @@ fn a_deployment_waits_for_its_build_and_the_same_is_not_built_again() {
     world.run(3);
     assert_eq!((world.newest("web").phase, world.ready("web")), (DeploymentPhase::Building, 3), "what ran before runs on");
     assert!(world.copies("web").iter().all(|copy| copy.release == 1));
-    // Another workload of the project wants the very same: it is one build.
+    // Another workload of the project with the same inputs shares the build.
     world.deploy("worker", to_build(SOURCE));
     let work = world.build();
     let [(node, build)] = work.as_slice() else { panic!("{work:?}") };
@@ -87,7 +87,7 @@ fn a_deployment_waits_for_its_build_and_the_same_is_not_built_again() {
     let unchanged = world.deploy("web", to_build(SOURCE));
     assert!(matches!(unchanged, Applied::Deployed { unchanged, .. } if unchanged == [key("web")]));
     assert_eq!((world.state.builds.len(), world.build().len()), (1, 0), "the same source is built once");
-    // In another environment too.
+    // So does another environment.
     let elsewhere = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
     let deployment = DeploymentId(world.next_id());
     let items = vec![DeployItem { key: elsewhere.clone(), spec: Arc::new(to_build(SOURCE)), source: None, deployment }];
@@ -104,7 +104,7 @@ fn a_build_whose_node_dies_is_tried_elsewhere_and_not_for_ever() {
     world.apply(Command::NodeDown { node: first });
     let second = world.build()[0].0;
     assert_ne!(first, second);
-    // An answer of the first comes too late.
+    // The first node's result arrives too late.
     let id = world.newest_build().id;
     world.apply(Command::Build { id, step: BuildStep::Succeed { node: first, artifact: MADE, image: None } });
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
@@ -131,10 +131,10 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "that of the release that runs");
     assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Failed);
     assert!(world.copies("web").iter().all(|copy| copy.release == 1 && copy.is_ready()));
-    // The same again is another try.
+    // Deploying the same source again retries the build.
     world.deploy("web", to_build(SOURCE));
     assert_eq!(world.build().len(), 1);
-    // One that nobody waits for any more is stopped.
+    // A build that no deployment waits for is cancelled.
     world.deploy("web", to_build(Digest([3; 32])));
     assert_eq!(world.build().len(), 1);
     let phases: Vec<BuildPhase> = world.state.builds.values().map(|build| build.phase).collect();

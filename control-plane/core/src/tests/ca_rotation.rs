@@ -1,4 +1,4 @@
-//! A CA rotation with members that hear, renew, fall silent and come back in any order.
+//! CA rotation with members that sync, renew, disconnect and return in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ fn ca(number: u32) -> Vec<u8> {
 
 const OVERLAP: Span = Span::secs(24 * 3600);
 
-/// To CA `number`, made while CA `from` signs: the cross certificate bears that one's number.
+/// Builds a rotation to CA `number` while CA `from` signs. The cross certificate contains `from`.
 fn rotate(number: u32, from: u32) -> Command {
     Command::RotateCa { number, certificate: ca(number), key_sealed: vec![9], cross: vec![from as u8], overlap: OVERLAP }
 }
@@ -30,13 +30,13 @@ struct Node {
     progress: u64,
 }
 
-/// The replicated state, and what each member really has.
+/// The replicated state, and each member's actual certificates.
 struct World {
     state: State,
     index: u64,
-    /// Left out of a rotation, by the number of its CA.
+    /// Nodes that a rotation left behind, with the number of that rotation's CA.
     left_out: BTreeMap<NodeId, u32>,
-    /// What each server has applied and taken up.
+    /// The cluster row that each server has applied.
     servers: Vec<(u64, Cluster)>,
     nodes: Vec<Node>,
 }
@@ -82,7 +82,7 @@ impl World {
         self.state.nodes[&self.nodes[n].id].up
     }
 
-    /// A server applies what is committed; its word of it may be lost.
+    /// A server applies the committed state. Its report may be lost.
     fn server_follows(&mut self, n: usize, tells: bool) {
         let cluster = self.state.cluster.clone().unwrap();
         let (id, held) = &mut self.servers[n];
@@ -96,7 +96,8 @@ impl World {
         }
     }
 
-    /// A node talks to a server: takes the roots, renews if need be (an answer may be lost), tells (a word may be lost).
+    /// A node syncs with a server: it takes the trust bundle, renews its certificate and reports. The renewal and the
+    /// report may each be lost.
     fn node_talks(&mut self, n: usize, server: usize, renews: bool, tells: bool) {
         if !self.is_up(n) {
             return;
@@ -116,13 +117,13 @@ impl World {
         }
     }
 
-    /// The leader counts.
+    /// Lets the leader record that time has passed.
     fn wait(&mut self, more: Span) {
         let Some(Rotation { number, phase, waited, .. }) = self.state.cluster.as_ref().unwrap().authorities.rotation.clone() else {
             return;
         };
         self.apply(Command::RotationWaited { number, phase, waited: Span(waited.0 + more.0) });
-        self.apply(Command::RotationWaited { number, phase, waited }); // an older word
+        self.apply(Command::RotationWaited { number, phase, waited }); // A stale report.
     }
 
     fn leader_steps(&mut self) {
@@ -137,7 +138,8 @@ impl World {
         self.apply(Command::StepRotation { number, from: phase });
     }
 
-    /// Everybody can talk to everybody; who was left out of one rotation finds back until the next one's CA signs.
+    /// Checks that all members accept each other. A node left behind by one rotation can return until the next
+    /// rotation's CA signs.
     fn check(&self) -> Result<(), TestCaseError> {
         let accepts = |c: &Cluster, signer: u32| c.trusted().0 <= signer && signer <= c.trusted().1;
         let crossed = |c: &Cluster, roots: &BTreeSet<u32>| c.authorities.cross.first().is_some_and(|by| roots.contains(&u32::from(*by)));
@@ -148,13 +150,13 @@ impl World {
                 let known = accepts(judges, signs) || crossed(shows, &[oldest, newest].into());
                 prop_assert!(known, "server {other} refuses server {id}");
             }
-            // Also nodes that are down: they must be able to come back.
+            // This includes nodes that are down, which must be able to return.
             for node in &self.nodes {
                 let left_out = self.left_out.get(&node.id).copied().filter(|_| node.signer < shows.trusted().0);
                 if left_out.is_some_and(|missed| missed < signs) {
-                    continue; // two rotations missed
+                    continue; // The node has missed two rotations.
                 }
-                // A node that was left out is known by its key, and may renew.
+                // A node that was left behind is recognized by its key and may renew.
                 let accepted = accepts(shows, node.signer) || left_out.is_some();
                 prop_assert!(accepted, "server {id} refuses a node certified by CA {}", node.signer);
                 let trusts = node.roots.contains(&signs) || crossed(shows, &node.roots);
@@ -217,7 +219,7 @@ proptest! {
             }
             world.check()?;
         }
-        // Peace: everybody who can come back is up and heard.
+        // No more faults: every member that can return is up and reporting.
         let signing = world.state.cluster.as_ref().unwrap().authorities.signing;
         let lost: Vec<NodeId> = world.left_out.iter().filter(|(_, missed)| **missed < signing).map(|(id, _)| *id).collect();
         let gone = |node: &Node| node.signer != signing && lost.contains(&node.id);
@@ -305,7 +307,7 @@ fn a_rotation_can_be_taken_back_until_the_new_ca_signs() {
     assert!(matches!(abort(&mut world, 1), Applied::Unchanged { .. }), "proposed twice");
     (0..SERVERS).for_each(|n| world.server_follows(n, true));
     assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "a server drops what was given up");
-    // Its number is not given again: a word about it may still be on its way.
+    // The aborted number is not reused, because a report about it may still be in flight.
     assert_eq!(world.apply(rotate(1, 0)), Applied::Refused(Refusal::RotationUnderWay));
     assert!(matches!(world.apply(rotate(2, 0)), Applied::Done { .. }));
     let member = Member::Server(world.servers[0].0);
@@ -371,7 +373,7 @@ fn another_root_key_comes_into_use_when_every_server_holds_it() {
     assert!(matches!(world.apply(rotate(3, 0)), Applied::Done { .. }));
 }
 
-/// Root key 7 takes the place of the first one.
+/// Replaces the first root key with key 7.
 fn replace_root_key(world: &mut World) {
     let steps = world.state.cluster.as_ref().unwrap().authorities.steps;
     let holders = world.state.servers.keys().copied().collect();
@@ -387,7 +389,7 @@ fn while_older_servers_are_there_another_root_key_takes_no_number() {
     assert!(matches!(world.apply(rotate(1, 0)), Applied::Done { .. }), "as it is for them");
 }
 
-/// The environment had no key yet, and the one made for it is sealed with the root key of before.
+/// The environment had no data key, and the new one is encrypted with the previous root key.
 #[test]
 fn a_first_secret_that_another_root_key_has_overtaken_is_refused() {
     let mut world = World::new();

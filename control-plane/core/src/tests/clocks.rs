@@ -1,4 +1,5 @@
-//! A server's clock is far off for a while: what was dated then holds nothing up afterwards, and nothing is done twice.
+//! A server's clock is temporarily far off. Its timestamps must not block anything afterwards, and nothing may run
+//! twice.
 
 use optimus_common::UserName;
 use optimus_common::spec::{Missed, Overlap};
@@ -16,7 +17,7 @@ fn hourly(missed: Missed) -> WorkloadSpec {
     WorkloadSpec { runs: Some(Runs { keep: 200, ..Runs::of(Some(&schedule)) }), schedule: Some(schedule), ..job() }
 }
 
-/// The instants that had a run, in hours from `began`; 0: before it.
+/// Returns the scheduled times that had a run, in hours since `began`. Earlier times are 0.
 fn hours(fleet: &Fleet, began: Timestamp) -> Vec<u64> {
     fleet.runs("hourly").iter().filter_map(|run| run.scheduled_for).map(|at| at.since(began).0 / HOUR.0).collect()
 }
@@ -24,7 +25,7 @@ fn hours(fleet: &Fleet, began: Timestamp) -> Vec<u64> {
 #[test]
 fn a_schedule_goes_on_after_a_clock_that_was_ahead() {
     for (missed, ahead, expected) in [
-        // The last hour up to what was decided is waited for: by so much clocks may differ.
+        // The last hour before the decided time is waited out, because clocks may differ by that much.
         (Missed::RunOnce, Span(5 * HOUR.0), [vec![1, 6, 2, 3, 4], (7..=25).collect()].concat()),
         (Missed::RunAll, Span(5 * HOUR.0), (1..=25).collect()),
         (Missed::RunOnce, YEARS, [vec![1, 1 + YEARS.0 / HOUR.0], (2..=25).collect()].concat()),
@@ -115,7 +116,7 @@ fn a_router_that_is_gone_is_not_waited_for() {
     assert_eq!(world.state.routers.keys().collect::<Vec<_>>(), ["edge"]);
 }
 
-/// The oldest answer seems to be of tomorrow for ever, and all others come after it.
+/// The oldest result appears to be in the future indefinitely, and all others are queued behind it.
 #[test]
 fn a_sender_of_keys_gets_room_again() {
     let mut world = World::new(0);

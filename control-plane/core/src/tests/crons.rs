@@ -1,4 +1,4 @@
-//! Schedules: which runs start, over clock changes and while nobody leads.
+//! Cron schedules: which runs start, across daylight saving changes and leader outages.
 
 use optimus_common::spec::{Missed, Overlap, Timetable};
 use proptest::prelude::*;
@@ -118,7 +118,7 @@ fn an_instant_has_one_run_however_often_it_is_proposed() {
     fleet.now = fleet.now + Span::secs(58);
     let outcome = reconciler::reconcile(&fleet.state, fleet.now, &mut || AllocId(id(5)));
     for _ in 0..3 {
-        // What an earlier leader proposed and a later one proposes again.
+        // A later leader repeats an earlier leader's proposal.
         outcome.commands.iter().for_each(|command| drop(fleet.apply(command.clone())));
     }
     fleet.pass(5);
@@ -141,14 +141,14 @@ fn jitter_is_the_same_for_everyone_and_within_its_bound() {
 
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Africa/Casablanca"];
 const LINES: [&str; 5] = ["30 2 * * *", "0 */2 * * *", "15,45 1-3 * * *", "0 3 * * 0", "*/20 * * * *"];
-/// Days around clock changes of these zones.
+/// Days around these zones' daylight saving changes.
 const BEGINS: [&str; 4] = ["2026-03-07T12:00:00Z", "2026-03-28T12:00:00Z", "2026-10-24T12:00:00Z", "2026-10-31T12:00:00Z"];
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 8, ..ProptestConfig::default() })]
 
-    /// Whatever leaders come and go: no instant has two runs, each that had a leader in time has one, and with
-    /// `run_all` all have.
+    /// Across any leader outages, no scheduled time gets two runs, and each time that had a leader gets one. With
+    /// `run_all`, every time gets one.
     #[test]
     fn property_no_run_is_doubled_or_lost(
         zone in 0..ZONES.len(), line in 0..LINES.len(), begin in 0..BEGINS.len(),
@@ -179,7 +179,7 @@ proptest! {
         prop_assert_eq!(unique.len(), runs.len(), "an instant has two runs");
         for instance in due {
             let in_time = led.iter().any(|(from, to)| (*from + Span::secs(1)..=*to).contains(&instance.at));
-            // At most 50 of one outage are made up for; the longest here has 30.
+            // At most 50 runs per outage are caught up. The longest outage here misses 30.
             if in_time || all {
                 prop_assert!(unique.contains(&instance.at), "{} has no run", instance.local);
             }
@@ -189,7 +189,7 @@ proptest! {
 }
 
 fn due_all(fleet: &Fleet) -> Vec<Timestamp> {
-    // History is bounded, the log is not: count what was ever started.
+    // The run history is bounded, so replay the log to count every run that was started.
     let mut found: Vec<Timestamp> = Vec::new();
     let mut seen = 0;
     fleet.replay(|_, state| {

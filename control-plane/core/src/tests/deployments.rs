@@ -1,4 +1,4 @@
-//! Deployments of each strategy, step by step.
+//! Step-by-step tests of each deployment strategy.
 
 use super::*;
 use crate::deployments::RELAPSES_MAX;
@@ -10,7 +10,7 @@ impl World {
         self.apply(Command::Steer { key: key(name), act, why: Some("because".into()), deployment })
     }
 
-    /// Copies of a release that should run.
+    /// Returns the replicas of a release that should run.
     pub(super) fn of(&self, name: &str, release: u64) -> Vec<AllocId> {
         self.copies(name).iter().filter(|a| a.release == release).map(|a| a.id).collect()
     }
@@ -23,7 +23,7 @@ impl World {
         self.deployment(name).phase
     }
 
-    /// A copy's agent says that it is gone for good.
+    /// Reports that a replica has failed for good.
     pub(super) fn kill(&mut self, id: AllocId) {
         let alloc = self.state.allocs[&id].clone();
         self.seq += 1;
@@ -53,7 +53,7 @@ pub(super) fn rolling(parallel: u32) -> Update {
     Update { parallel, ..Update::default() }
 }
 
-/// A world where release 1 runs with `copies`, and release 2 was just deployed.
+/// Builds a world in which release 1 runs with `copies` replicas and release 2 has just been deployed.
 pub(super) fn updated(copies: u32, update: &Update) -> World {
     let mut world = World::new(2);
     world.deploy("web", v(1, copies, update.clone()));
@@ -76,7 +76,7 @@ fn canaries_run_beside_the_old_copies_and_take_over_once_promoted() {
     assert_eq!((world.phase("web"), world.deployment("web").weight), (DeploymentPhase::Baking, Some(50)));
     world.run(5);
     assert_eq!(world.phase("web"), DeploymentPhase::Promoting);
-    // Nobody promotes: that is no failure, however long it takes.
+    // Waiting for a manual promotion never times out.
     world.run(100);
     assert_eq!(world.phase("web"), DeploymentPhase::Promoting);
     let shown = view::deployment(&world.state, &world.deployment("web"));
@@ -93,7 +93,7 @@ fn canaries_run_beside_the_old_copies_and_take_over_once_promoted() {
     assert_eq!((world.phase("web"), world.of("web", 1).len(), world.ready_of("web", 2)), (DeploymentPhase::Succeeded, 0, 10));
     assert_eq!(world.state.workload(&key("web")).unwrap().stable, Some(2));
 
-    // Its way is kept, in order, with each share it had.
+    // The history lists the phases and traffic weights in order.
     let way = view::deployment(&world.state, &world.deployment("web")).way;
     assert!(way.is_sorted_by_key(|passed| passed.at));
     let mut shares: Vec<_> = way.iter().filter_map(|passed| passed.weight).collect();
@@ -161,7 +161,7 @@ fn blue_green_switches_at_once_and_keeps_the_old_set_for_a_while() {
     world.run(4);
     assert_eq!((world.phase("web"), world.deployment("web").weight), (DeploymentPhase::Baking, Some(100)));
     assert_eq!(world.of("web", 1), old);
-    // Going back within the hold is one command: no copy has to start.
+    // A rollback within the hold time is immediate, because no replica has to start.
     let mut back = World { state: world.state.clone(), log: vec![], behaviour: BTreeMap::new(), ..world };
     assert!(matches!(back.steer("web", Steering::RollBack { to: None }), Applied::Done { .. }));
     assert_eq!((back.deployment("web").weight, back.ready_of("web", 1)), (Some(0), 4));
@@ -213,7 +213,7 @@ fn no_more_than_parallel_copies_are_unproven_at_once() {
         let mut world = updated(10, &rolling(4));
         world.reconcile();
         assert_eq!((world.of("web", 1).len(), world.of("web", 2).len()), (10, 4));
-        // So many of the four become ready; the others say nothing.
+        // `healthy` of the four become ready, and the others do not report.
         let new: Vec<Arc<Alloc>> = world.copies("web").into_iter().filter(|a| a.release == 2).take(healthy).collect();
         for alloc in new {
             let status = world.obey(&alloc).unwrap();
@@ -254,7 +254,7 @@ fn a_pause_moves_nothing_and_is_no_failure() {
         view::deployment(&world.state, &world.deployment("web")).reason.unwrap().message,
         "paused since 1970-01-01T00:16:43.000Z: because"
     );
-    // What dies meanwhile is replaced, by its own.
+    // A replica that fails during the pause is replaced with its own release.
     let dead = world.copies("web").iter().find(|a| a.release == 1 && a.index == 3).unwrap().id;
     world.kill(dead);
     world.run(2);
@@ -309,7 +309,7 @@ fn without_automatic_rollback_everything_stays_and_what_dies_is_replaced_by_the_
     world.kill(old[0]);
     world.run(3);
     assert_eq!((world.ready_of("web", 1), world.of("web", 2).len()), (2, 1));
-    // By hand, later.
+    // Roll back manually later.
     assert!(matches!(world.steer("web", Steering::RollBack { to: None }), Applied::Done { .. }));
     world.run(5);
     assert_eq!((world.ready_of("web", 1), world.phase("web")), (3, DeploymentPhase::Succeeded));
@@ -406,7 +406,7 @@ fn surge_and_missing_copies_keep_within_what_is_said() {
 fn an_automatic_promotion_needs_every_canary() {
     let mut world = updated(4, &Update { auto_promote: true, ..canary() });
     world.run(4);
-    // One of them is no longer ready: back to health, and no promotion.
+    // One canary becomes unready, so the deployment returns to the health phase and is not promoted.
     let one = world.of("web", 2)[0];
     let alloc = world.state.allocs[&one].clone();
     let old = AllocStatus::clone(alloc.status.as_ref().unwrap());
@@ -456,7 +456,7 @@ fn a_canary_on_a_lost_node_is_not_promoted() {
     assert_eq!(world.phase("web"), DeploymentPhase::Promoting);
     let node = world.state.allocs[&world.of("web", 2)[0]].node;
     world.apply(Command::NodeDown { node });
-    let answer = world.steer("web", Steering::Promote); // before the leader has looked
+    let answer = world.steer("web", Steering::Promote); // The leader has not reconciled yet.
     assert!(matches!(answer, Applied::Refused(Refusal::CannotSteer { .. })), "{answer:?}");
 }
 
@@ -501,7 +501,7 @@ fn servers_that_do_not_know_the_phases_yet_are_sent_none() {
     assert!(world.log.iter().all(|(_, p)| p.command.level() <= 2 || matches!(p.command, Command::RaiseVersion { .. })));
 }
 
-/// What agents say of the limits of the copies they hold.
+/// Reports each replica's effective limits.
 fn say_limits(world: &mut World, say: impl Fn(&Alloc) -> (Resources, Option<Reason>)) {
     for alloc in world.copies("web") {
         let (limits, reason) = say(&alloc);
@@ -538,7 +538,7 @@ fn other_limits_are_taken_on_without_a_restart_once_agents_say_so() {
     assert_eq!(ids(&world), before.iter().map(|a| (a.id, 2)).collect::<Vec<_>>());
     assert!(matches!(resize(&mut world, more), Applied::Unchanged { .. }));
 
-    // Less than a copy uses: its agent refuses, and the old limits are wanted again.
+    // The agent rejects a limit below current usage, so the old limits are restored.
     resize(&mut world, NewLimits { memory_limit: Some(Bytes::mib(8)), ..NewLimits::default() });
     world.run(1);
     let refused = Reason::LimitNotEnforceable { what: "memory".into(), why: "64 MiB are in use".into() };

@@ -1,4 +1,4 @@
-//! Emptying nodes and evening them out.
+//! Node drains and rebalancing.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::fleet::*;
 use super::*;
 use crate::drain;
 
-/// Ten copies on one node, and others without any.
+/// Builds a fleet with all replicas on one node, and two empty nodes.
 fn crowded(copies: u32, parallel: u32) -> Fleet {
     let mut fleet = Fleet::new(1);
     fleet.deploy("web", with_parallel(copies, parallel));
@@ -46,7 +46,7 @@ fn one_copy_moves_at_a_time_and_the_next_only_when_its_replacement_is_ready() {
         assert!(fleet.now.since(started) < Span::secs(120), "the drain does not end");
     }
     assert_eq!((seen, fleet.running("web", 0), fleet.ready("web")), (1, 0, 10));
-    assert!(fleet.now.since(started) >= Span::secs(50)); // one after the other
+    assert!(fleet.now.since(started) >= Span::secs(50)); // The replicas moved one after another.
     let failures = &fleet.state.failures;
     assert!(failures.is_empty(), "a moved copy is no failure: {failures:?}");
     fleet.replays();
@@ -56,12 +56,12 @@ fn one_copy_moves_at_a_time_and_the_next_only_when_its_replacement_is_ready() {
 fn replacements_that_never_get_ready_stop_the_drain_where_it_is() {
     let mut fleet = crowded(6, 2);
     fleet.work("web", Work { ready_after: None, ..Work::default() });
-    // What runs stays ready: the agents of the model ask anew, so the old copies keep their state by not being asked.
+    // Freeze the old replicas' status, or the model agents would apply the new behaviour and make them unready too.
     let ready: Vec<AllocId> = fleet.state.allocs_of(&key("web")).map(|a| a.id).collect();
     fleet.hold(&ready);
     fleet.drain(0, None);
     fleet.pass(100);
-    assert_eq!((flagged(&fleet, "web"), fleet.running("web", 0)), (2, 6)); // judged is not ready
+    assert_eq!((flagged(&fleet, "web"), fleet.running("web", 0)), (2, 6)); // A running but unready replacement does not count.
     assert!(!drained(&fleet, 0));
     let why = drain::waiting(&fleet.state, node(0));
     assert_eq!(why.len(), 6);
@@ -111,7 +111,7 @@ fn a_run_is_left_to_finish_unless_the_deadline_comes() {
         fleet.pass(100);
         assert!(drained(&fleet, 0));
         let run = fleet.runs("batch").pop().unwrap();
-        assert_eq!((run.phase, run.failures), (RunPhase::Succeeded, 0)); // a move is no failed try
+        assert_eq!((run.phase, run.failures), (RunPhase::Succeeded, 0)); // A migration is not a failed attempt.
     }
 }
 
@@ -147,7 +147,7 @@ fn daemons_go_last_or_stay() {
         assert_eq!((fleet.running("logger", 0), fleet.running("logger", 1)), (usize::from(keep_daemons), 1));
         fleet.change(0, NodeChange::Uncordon);
         fleet.pass(3);
-        assert_eq!(fleet.running("logger", 0), 1); // it follows the node back
+        assert_eq!(fleet.running("logger", 0), 1); // The daemon returns with the node.
     }
 }
 
@@ -192,7 +192,7 @@ fn a_preview_says_where_each_copy_goes_and_what_waits() {
     assert!(fate("web").iter().all(|f| matches!(f, drain::Fate::Moves { to, .. } if *to == node(1))) && fate("web").len() == 3);
     assert!(matches!(fate("big")[..], [drain::Fate::Waits { why: Reason::NoNodeFits { .. } }]));
     assert_eq!((fate("batch"), fate("logger")), (vec![&drain::Fate::Finishes], vec![&drain::Fate::StopsLast]));
-    assert_eq!(preview.waves, 2); // three copies, two at a time
+    assert_eq!(preview.waves, 2); // Three replicas, two at a time.
 }
 
 #[test]
@@ -214,9 +214,9 @@ fn a_copy_takes_its_share_of_a_full_quota_along() {
 fn rebalancing_moves_no_more_than_its_budget_and_comes_to_rest() {
     let mut fleet = crowded(9, 1);
     let moves = drain::rebalance(&fleet.state, fleet.now, 100);
-    assert_eq!(moves.len(), 6, "{moves:#?}"); // three on each node
+    assert_eq!(moves.len(), 6, "{moves:#?}"); // The result is three on each node.
     fleet.pass(50);
-    assert_eq!(fleet.running("web", 0), 9); // an opt-in
+    assert_eq!(fleet.running("web", 0), 9); // Rebalancing is opt-in.
     fleet.apply(Command::SetRebalance { automatic: true, moves: 2, every: Span::secs(60) });
     fleet.pass(1);
     let mut before = fleet.running("web", 0);
@@ -245,7 +245,7 @@ fn each_pool_is_evened_out_by_itself_and_one_that_is_packed_is_left_alone() {
     fleet.pass(2);
     fleet.join(1);
     fleet.join(2);
-    fleet.change(1, NodeChange::Pool(Some(Name::new("batch").unwrap()))); // used least, and not for these
+    fleet.change(1, NodeChange::Pool(Some(Name::new("batch").unwrap()))); // This node is the least used, but in another pool.
     let moves = drain::rebalance(&fleet.state, fleet.now, 100);
     assert!(!moves.is_empty() && moves.iter().all(|m| m.to == node(2)), "{moves:#?}");
     let pool = Pool { name: Name::new(DEFAULT_POOL).unwrap(), layout: Layout::BinPack };
@@ -302,7 +302,7 @@ fn labels_and_pools_of_operators_stand_over_those_of_the_agent() {
     assert!(matches!(fleet.change(0, NodeChange::Labels(set)), Applied::Unchanged { .. }));
     fleet.change(0, NodeChange::Labels(BTreeMap::from([("zone".to_owned(), None)])));
     assert_eq!(fleet.state.nodes[&node(0)].labels()["zone"], "a");
-    // All of it at once, which also ends a drain.
+    // Setting everything at once can also end a drain.
     fleet.drain(0, None);
     let set = |zone: &str, cordoned| NodeChange::Set { labels: [("zone".to_owned(), zone.to_owned())].into(), pool: None, cordoned };
     fleet.change(0, set("c", true));
@@ -317,9 +317,9 @@ fn labels_and_pools_of_operators_stand_over_those_of_the_agent() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 8, ..ProptestConfig::default() })]
 
-    /// Whatever is drained, cancelled and opened again in whatever order, as long as nothing is forced: copies that are
-    /// ready are never fewer than those wanted less those that may be missing, no move counts as a failure, and in the
-    /// end all is at rest.
+    /// For any sequence of drains, cancellations and uncordons without a deadline, the ready replicas never drop below
+    /// the desired count minus the allowed unavailable ones. No migration counts as a failure, and the cluster
+    /// converges.
     #[test]
     fn property_drains_never_take_more_than_may_be_missing(
         copies in 1u32..6, parallel in 1u32..4, takes in 0u64..6,

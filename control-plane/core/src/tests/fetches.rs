@@ -1,17 +1,17 @@
-//! Nodes get what a new release runs from before any of the old copies stops.
+//! Nodes prefetch a new release's artifact before any old replica stops.
 
 use optimus_common::artifact::Digest;
 
 use super::*;
 use crate::deployments::Fetched;
 
-/// Copies of it leave first: the host port has room for one.
+/// Returns a spec with a fixed port, so that old replicas must stop first.
 fn of_artifact(n: u8) -> WorkloadSpec {
     let ports = vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }];
     WorkloadSpec { ports, artifact: Some(Digest([n; 32])), ..spec() }
 }
 
-/// The second release is asked for while the first runs, on both nodes.
+/// Deploys a second release while the first runs on both nodes.
 fn updating(kind: Kind) -> World {
     let of = |n| WorkloadSpec { kind, copies: (kind == Kind::Service).then_some(2), ..of_artifact(n) };
     let mut world = World::new(2);

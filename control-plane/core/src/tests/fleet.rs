@@ -1,17 +1,17 @@
-//! A fleet for jobs, daemons and drains: agents that start and end copies over time, on a clock of its own, with a
-//! leader that may be away.
+//! Test harness for jobs, daemons and drains: model agents that start and end replicas over simulated time, and a
+//! leader that may be absent.
 
 use super::*;
 use crate::reconciler::Outcome;
 
-/// What the copies of a workload do.
+/// The scripted behaviour of a workload's replicas.
 #[derive(Debug, Clone)]
 pub struct Work {
-    /// Ready so long after the start; unset: never.
+    /// Time from start to readiness. `None` means never ready.
     pub ready_after: Option<Span>,
-    /// A job's copy ends after so long.
+    /// Run time of a job's replica.
     pub takes: Span,
-    /// Exit statuses of the tries in order; the last repeats.
+    /// Exit statuses of successive attempts. The last one repeats.
     pub exits: Vec<i32>,
 }
 
@@ -29,7 +29,7 @@ pub struct Fleet {
     pub log: Vec<(u64, Proposal)>,
     began: BTreeMap<AllocId, Timestamp>,
     tries: BTreeMap<String, usize>,
-    /// Copies that stay as they are, whatever their workload does now.
+    /// Replicas whose status is frozen, regardless of their workload's script.
     held: std::collections::BTreeSet<AllocId>,
     ids: u128,
     seq: u64,
@@ -109,7 +109,7 @@ impl Fleet {
         self.change(n, NodeChange::Drain { deadline, keep_daemons: false });
     }
 
-    /// One look of the leader; true if something came of it.
+    /// Runs one reconcile pass. Returns whether it changed the state.
     pub fn look(&mut self) -> bool {
         let mut ids = self.ids;
         let Outcome { plan, commands, .. } = reconciler::reconcile(&self.state, self.now, &mut || {
@@ -127,7 +127,7 @@ impl Fleet {
         acted
     }
 
-    /// Agents and leader take turns until neither has anything to do at this instant.
+    /// Runs the agents and the leader in turn until neither has anything to do at the current time.
     pub fn settle(&mut self) {
         for _ in 0..2000 {
             let reported = self.agents();
@@ -143,7 +143,7 @@ impl Fleet {
         self.pass_by(seconds, 1);
     }
 
-    /// Lets time pass, looking every `step` seconds.
+    /// Advances the clock by `seconds`, settling every `step` seconds.
     pub fn pass_by(&mut self, seconds: u64, step: u64) {
         self.settle();
         for _ in 0..seconds / step {
@@ -212,7 +212,7 @@ impl Fleet {
         self.work.insert(name.into(), work);
     }
 
-    /// Copies that run on a node, ready or not.
+    /// Counts a workload's replicas that run on a node, ready or not.
     pub fn running(&self, name: &str, n: usize) -> usize {
         self.state.allocs_on(node(n)).filter(|a| a.key == key(name) && a.run && !a.phase().is_terminal()).count()
     }
@@ -229,7 +229,7 @@ impl Fleet {
         self.runs(name).iter().map(|r| r.phase).collect()
     }
 
-    /// Plays the log once more, with a look at the states before and after each command.
+    /// Replays the log, calling `inspect` with the states before and after each command.
     pub fn replay(&self, mut look: impl FnMut(&State, &State)) -> State {
         let mut state = State::default();
         for (index, proposal) in &self.log {
@@ -240,7 +240,7 @@ impl Fleet {
         state
     }
 
-    /// Ends every test: the log replayed gives the same state.
+    /// Asserts that replaying the log and loading a snapshot both reproduce the state.
     pub fn replays(&self) {
         assert_eq!(self.replay(|_, _| {}).digest(), self.state.digest());
         assert_eq!(State::from_bytes(&self.state.to_bytes()).unwrap(), self.state);
@@ -268,7 +268,7 @@ pub fn service(copies: u32) -> WorkloadSpec {
     WorkloadSpec { copies: Some(copies), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
 }
 
-/// The same, as another release.
+/// Returns the spec with a different command, so that it becomes another release.
 pub fn again(spec: WorkloadSpec, n: u32) -> WorkloadSpec {
     WorkloadSpec { run: Run::Argv(vec!["app".into(), n.to_string()]), ..spec }
 }

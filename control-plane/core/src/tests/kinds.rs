@@ -1,4 +1,4 @@
-//! Daemons and the runs of jobs.
+//! Daemons and job runs.
 
 use proptest::prelude::*;
 
@@ -16,18 +16,18 @@ fn a_daemon_runs_once_on_every_node_and_follows_those_that_join() {
     let before = fleet.state.allocs.len();
     fleet.join(10);
     fleet.pass(1);
-    assert_eq!((fleet.state.allocs.len() - before, fleet.running("logger", 10)), (1, 1)); // exactly one placement, on it
+    assert_eq!((fleet.state.allocs.len() - before, fleet.running("logger", 10)), (1, 1)); // Exactly one placement, on the new node.
     fleet.apply(Command::RemoveNode { node: node(3) });
     fleet.pass(1);
     assert_eq!(fleet.ready("logger"), 10);
     fleet.join(11);
     fleet.pass(1);
     let index = |fleet: &Fleet, n| fleet.state.allocs_on(node(n)).next().unwrap().index;
-    assert_eq!(index(&fleet, 11), 3); // the lowest that is free
+    assert_eq!(index(&fleet, 11), 3); // The lowest free slot.
     let five = index(&fleet, 5);
     fleet.deploy("logger", again(daemon(), 2));
     fleet.pass(60);
-    assert_eq!(index(&fleet, 5), five); // a node keeps its slot
+    assert_eq!(index(&fleet, 5), five); // A node keeps its slot.
     assert_eq!(fleet.state.deployments_of(&key("logger")).last().unwrap().phase, DeploymentPhase::Succeeded);
     fleet.replays();
 }
@@ -53,7 +53,7 @@ fn a_daemon_moves_a_share_of_its_matching_nodes_rounded_up() {
         least = least.min(fleet.ready("logger"));
         assert!((0..10).all(|n| fleet.running("logger", n) <= 1), "two copies on one node");
     }
-    assert_eq!((least, fleet.ready("logger")), (5, 7)); // 20% of 7, rounded up: 2
+    assert_eq!((least, fleet.ready("logger")), (5, 7)); // 20% of 7, rounded up, is 2.
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_job_that_is_done_runs_again_only_for_a_new_release_or_on_request() {
     fleet.change(0, NodeChange::Uncordon);
     fleet.deploy("batch", again(ten, 2));
     fleet.pass(15);
-    assert_eq!((placed(&fleet), fleet.runs("batch").len()), (20, 2)); // all ten run again
+    assert_eq!((placed(&fleet), fleet.runs("batch").len()), (20, 2)); // All ten replicas run again.
     fleet.run_job("batch");
     fleet.pass(15);
     assert_eq!(fleet.runs("batch").len(), 3);
@@ -127,10 +127,10 @@ fn a_run_is_retried_with_growing_pauses_and_then_fails() {
     fleet.pass(20);
     let run = fleet.runs("broken").pop().unwrap();
     assert_eq!((run.phase, run.failures, run.attempts, run.exit), (RunPhase::Failed, 3, 3, Some(7)));
-    assert_eq!(run.ended_at.unwrap().since(began), Span::secs(1 + 1 + 1 + 2 + 1)); // three tries, pauses of 1 s and 2 s
+    assert_eq!(run.ended_at.unwrap().since(began), Span::secs(1 + 1 + 1 + 2 + 1)); // Three attempts, with delays of 1 s and 2 s.
     assert!(matches!(run.reason, Some(Reason::Exited { .. })));
     fleet.pass(60);
-    assert_eq!(fleet.runs("broken").len(), 1); // a run that has failed has failed
+    assert_eq!(fleet.runs("broken").len(), 1); // A failed run is not started again.
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn runs_beyond_those_active_wait_and_beyond_those_waiting_are_refused() {
     assert_eq!(fleet.phases("encode"), [RunPhase::Cancelled, RunPhase::Succeeded, RunPhase::Succeeded]);
 }
 
-/// Seeds 1190, 1285 and 1837 of the simulator: its room was taken for ever.
+/// Regression test for simulator seeds 1190, 1285 and 1837, where the resources were never released.
 #[test]
 fn a_copy_that_ended_as_its_run_was_cancelled_keeps_no_room() {
     let mut fleet = Fleet::new(1);
@@ -188,7 +188,7 @@ fn a_run_is_given_what_its_job_asks_for() {
     assert!(refused(fleet.apply(order(&[("CUSTOMER", "7")], None))));
     assert!(refused(fleet.apply(order(&[("CUSTOMER", "7")], Some(optimus_common::spec::job::PAYLOAD_MAX + 1)))));
     assert!(matches!(fleet.apply(order(&[("CUSTOMER", "7")], Some(3))), Applied::Done { .. }));
-    assert!(matches!(fleet.apply(order(&[("CUSTOMER", "7")], Some(3))), Applied::Unchanged { .. })); // proposed twice
+    assert!(matches!(fleet.apply(order(&[("CUSTOMER", "7")], Some(3))), Applied::Unchanged { .. })); // Duplicate proposal.
     fleet.pass(1);
     let allocs = reconciler::desired_allocs(&fleet.state, node(0));
     let desired = reconciler::desired_for(&fleet.state, allocs, &|_, _| None).unwrap();
@@ -196,7 +196,7 @@ fn a_run_is_given_what_its_job_asks_for() {
     let input = spec.runs.unwrap().input.unwrap();
     assert_eq!((input.number, input.params["CUSTOMER"].as_str(), input.payload.as_deref()), (1, "7", Some(&b"xxx"[..])));
     fleet.pass(15);
-    assert!(fleet.runs("import")[0].payload.is_none()); // not kept for ever
+    assert!(fleet.runs("import")[0].payload.is_none()); // The payload is dropped when the run ends.
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_copy_on_a_lost_node_is_replaced_and_two_do_not_go_on() {
     let facts = facts(&format!("host-{on}"));
     fleet.apply(Command::NodeUp { node: node(on), facts });
     fleet.pass(2);
-    assert_eq!((fleet.running("long", on), fleet.running("long", 1 - on)), (1, 0)); // the one that is further goes on
+    assert_eq!((fleet.running("long", on), fleet.running("long", 1 - on)), (1, 0)); // The older replica continues.
     fleet.pass(110);
     assert_eq!(fleet.phases("long"), [RunPhase::Succeeded]);
 }
@@ -244,7 +244,7 @@ fn a_removed_job_leaves_nothing() {
     fleet.replays();
 }
 
-/// 0: drains a node, 1: cordons it, 2: opens it, 3: it is lost, 4: it is back.
+/// Applies a node operation: 0 drains, 1 cordons, 2 uncordons, 3 takes the node down, 4 brings it up.
 fn tend(fleet: &mut Fleet, n: usize, how: u8) {
     match how {
         0 => fleet.drain(n, None),
@@ -255,7 +255,7 @@ fn tend(fleet: &mut Fleet, n: usize, how: u8) {
     }
 }
 
-/// Leaves things half done, or lets so many seconds pass.
+/// Advances the clock by `seconds`. With 0, runs a single pass and leaves work half done.
 fn go_on(fleet: &mut Fleet, seconds: u64) {
     if seconds == 0 {
         fleet.look();
@@ -267,8 +267,8 @@ fn go_on(fleet: &mut Fleet, seconds: u64) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 8, ..ProptestConfig::default() })]
 
-    /// Whatever nodes and people do: no node ever has two copies, an update takes no more away that serve than may move at a time,
-    /// and in the end each node has one that is well.
+    /// For any node and user actions, no node ever has two replicas, and an update stops at most `parallel` serving
+    /// replicas. In the end each node has one ready replica.
     #[test]
     fn property_a_daemon_has_one_copy_on_each_node(
         parallel in 1u32..4, takes in 0u64..4, acts in prop::collection::vec((0u8..9, 0usize..4, 0u64..6), 1..20),
@@ -311,8 +311,8 @@ proptest! {
         fleet.replays();
     }
 
-    /// Whatever nodes and people do: no more runs are active than may be, of two copies of one slot no second one starts while the
-    /// first may be at work or when it is done, and in the end each run is over, for its own reason.
+    /// For any node and user actions, the limit on active runs holds, and a slot gets no second replica while its first
+    /// may be running or has succeeded. In the end every run has finished for a valid reason.
     #[test]
     fn property_a_run_does_its_work_once(
         copies in 1u32..4, active in 1u32..3, retries in 0u32..3, exits in prop::collection::vec(0i32..2, 1..8),

@@ -1,4 +1,4 @@
-//! What the state makes of people: approvals, sessions, and who is answerable.
+//! Users in the state: approvals, sessions, ETags and the audit log.
 
 use super::*;
 use crate::access::Scope;
@@ -39,7 +39,7 @@ fn nobody_approves_what_he_asked_for_himself() {
     assert_eq!((world.ready("web"), world.deployment("web").phase), (3, DeploymentPhase::Succeeded));
     let shown = view::deployment(&world.state, &world.deployment("web"));
     assert_eq!((shown.asked_by.as_deref(), shown.approved_by.as_deref()), (Some("user ana"), Some("user:ben")));
-    // Whoever has the admin token alone has nobody to ask.
+    // The admin token may approve its own deployments, because there may be nobody else.
     let mut next = spec();
     next.env.insert("V".into(), "2".into());
     deploy(&mut world, "admin token", next);
@@ -59,7 +59,7 @@ fn a_change_and_its_row_of_the_audit_log_are_one() {
     assert_eq!(rows[0].entry.named, Some(told::Named::Workloads(vec![key("web")])));
     assert!(matches!(rows[1].entry.result, AuditResult::Refused(Refusal::NoSuchWorkload(_))));
     assert_eq!(world.state.audit.broken_at(), None);
-    // The same on every server, and after a snapshot.
+    // The digest is the same on every server, and after a snapshot.
     let bytes = world.state.to_bytes();
     assert_eq!(State::from_bytes(&bytes).unwrap().digest(), world.state.digest());
 }
@@ -84,7 +84,7 @@ fn events_say_in_values_what_they_said_in_words() {
     world.run(10);
     world.apply(Command::Scale { key: key("web"), copies: 1, deployment: DeploymentId(id(7)) });
     world.run(10);
-    // As it is while a server does not know values yet.
+    // Replay at a cluster version without structured events.
     let mut older = State::default();
     for (index, proposal) in world.log.clone() {
         let command = match proposal.command {
@@ -266,7 +266,7 @@ fn whom_a_provider_vouches_for_logs_in_again_each_week_and_a_program_is_let_in_o
     assert!(not_admitted(change(&mut world, open(now))), "twice");
     let ends = |world: &World| world.state.access.sessions[&id].expires_at;
     assert_eq!(ends(&world), now + access::VOUCHED_FOR);
-    // Going on does not make it longer.
+    // A refresh does not extend the limit.
     world.now = world.now + Span::secs(3600);
     let expires_at = world.now + long;
     change(&mut world, AccessChange::Refresh { id, family: vec![1], presented: vec![2], next: vec![4], expires_at });

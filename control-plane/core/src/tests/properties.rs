@@ -1,4 +1,4 @@
-//! What must hold whatever users and the world do, in any order.
+//! Invariants that must hold for any sequence of user actions and faults.
 
 use proptest::prelude::{Strategy as Generates, *};
 
@@ -10,7 +10,7 @@ use crate::{changes, reconciler, scheduler};
 use optimus_common::spec::{Amount, CanaryStep, Disconnect, Keep, ReleaseStep, Run, Strategy, Update};
 use optimus_common::{AllocId, DeploymentId, Millicores, NodeId, Span};
 
-/// What users and the world may do.
+/// A user action or an external event.
 #[derive(Debug, Clone)]
 pub(super) enum Act {
     Deploy {
@@ -33,17 +33,17 @@ pub(super) enum Act {
         how: u8,
     },
     NodeDown(u8),
-    /// A router has taken on all but the last so many generations.
+    /// A router acknowledges all but this many of the latest generations.
     Ack(u8),
     NodeUp(u8),
     Behave {
         release: u8,
         how: u8,
     },
-    /// The leader looks once, then every agent acts once: whatever comes next finds things half done.
+    /// One reconcile pass and one round of agent reports, so that the next action finds work half done.
     Turn,
     Pass(u8),
-    /// 0: release commands end well from now on, 1: badly, 2: not at all.
+    /// Sets how release commands end from now on: 0 succeeds, 1 fails, 2 never ends.
     CommandsEnd(u8),
     /// 0: cordon, 1: uncordon, 2: drain.
     Tend {
@@ -152,7 +152,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
     }
 }
 
-/// One of the ways a release may take over.
+/// Applies one of several rollout configurations.
 fn set_way(update: &mut Update, way: u8) {
     update.strategy = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(way % 3)];
     update.canary = if way < 6 { Amount::Count(1) } else { Amount::Percent(50) };
@@ -169,7 +169,7 @@ fn set_way(update: &mut Update, way: u8) {
     update.auto_rollback = way != 6;
 }
 
-/// Lets go what waits for a person.
+/// Resumes and promotes all deployments that wait for a user.
 fn let_go(world: &mut World) {
     for _ in 0..4 {
         let keys: Vec<_> = world.state.workloads.keys().cloned().collect();
@@ -183,8 +183,8 @@ fn let_go(world: &mut World) {
     }
 }
 
-/// Nobody interferes any more, agents obey, and all nodes are there: every deployment ends, every slot has one copy or says why
-/// not, and the leader rests.
+/// Removes all faults and asserts convergence: every deployment ends, every slot has one replica or a reason why not,
+/// and the reconciler is idle.
 pub(super) fn comes_to_rest(world: &mut World) {
     world.behaviour.clear();
     world.command_ends = Some(0);
@@ -207,7 +207,7 @@ pub(super) fn comes_to_rest(world: &mut World) {
     }
 }
 
-/// No node holds more than it has, and no port twice.
+/// Asserts that no node is overcommitted and no port is assigned twice.
 fn check_room(state: &State) {
     for (id, node) in &state.nodes {
         let taken = scheduler::taken(state, *id);
@@ -235,7 +235,7 @@ proptest! {
                 }
             }
         }
-        // The same log gives the same state; so does a snapshot anywhere with the rest of the log.
+        // Replaying the log gives the same state, also from a snapshot in the middle.
         let mut replayed = State::default();
         let cut = world.log.len() / 2;
         for (n, (index, proposal)) in world.log.iter().enumerate() {
@@ -248,7 +248,7 @@ proptest! {
         prop_assert_eq!(&replayed, &world.state);
     }
 
-    /// One entry has no effect on the second server, which starts again from its snapshot now and then.
+    /// The second server misses one entry, and periodically restarts from a snapshot.
     #[test]
     fn property_twins_are_told_apart_as_by_reading_all(acts in proptest::collection::vec(act(), 1..8), lost: prop::sample::Index) {
         let mut world = World::new(3);
@@ -304,8 +304,8 @@ proptest! {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
-            // A copy that gave up is stopped before it is replaced, a deployment that fails turns round first, and one that is
-            // set back by a lost node takes its phases one after the other.
+            // A few passes are needed: a failed replica is stopped before it is replaced, a failed deployment first
+            // starts its rollback, and one set back by a lost node goes through its phases one by one.
             let looks = (0..6).take_while(|_| world.reconcile()).count();
             prop_assert!(looks < 6, "after {act:?} it finds something new each time");
         }
@@ -336,7 +336,7 @@ proptest! {
             }
         }
         prop_assert!(world.copies("web").len() as u32 == copies && world.copies("web").iter().all(|a| a.release == 2));
-        // And one or two to declare the end.
+        // One or two more passes finish the deployment.
         prop_assert!(looks <= 2 * copies + 2, "{looks} looks for {copies} copies");
     }
 

@@ -1,4 +1,4 @@
-//! The release command runs once in a deployment, before anything else, and nothing follows when it ends badly.
+//! The release command runs once per deployment, before any replica starts. If it fails, no replica starts.
 
 use super::*;
 use crate::deployments::RELEASE_STEP_MARGIN;
@@ -12,7 +12,7 @@ fn migrating(n: u32) -> WorkloadSpec {
 }
 
 impl World {
-    /// The copies that ran release commands, oldest first.
+    /// Returns the allocations that ran release commands, oldest first.
     fn commands(&self) -> Vec<Arc<Alloc>> {
         self.state.allocs_in(&key("web"), RELEASE_SLOT).cloned().collect()
     }
@@ -41,7 +41,7 @@ fn copies_start_when_the_command_has_ended_well() {
     assert_eq!((world.commands().len(), world.copies("web").len()), (1, 2), "its record is kept, and it is no copy");
     assert!(!world.reconcile(), "at rest");
 
-    // The next release has a command run of its own; a restart and a scale have none.
+    // The next release runs the command again. A restart and a scale do not.
     world.deploy("web", migrating(2));
     world.run(5);
     assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Succeeded, 2));
@@ -83,7 +83,7 @@ fn a_command_that_fails_ends_the_deployment_and_says_why() {
     assert_eq!(why, "the release command failed: exited with status 3 after 5ms; its last line: no such table");
     assert_eq!(world.copies("web").iter().map(|a| a.id).collect::<Vec<_>>(), before.iter().map(|a| a.id).collect::<Vec<_>>());
 
-    // Tried again it is another deployment, and runs once more.
+    // A retry is a new deployment and runs the command again.
     world.command_ends = Some(0);
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Steer { key: key("web"), act: Steering::Retry, why: None, deployment });
@@ -137,7 +137,7 @@ fn whatever_becomes_of_its_node_it_is_not_run_again() {
     world.deploy("web", migrating(1));
     world.run(2);
     let command = world.commands()[0].clone();
-    // A plan of a leader before, proposed late, changes nothing.
+    // A late plan from a previous leader changes nothing.
     let again = crate::state::Placement {
         alloc: AllocId(world.next_id()),
         key: key("web"),
@@ -172,7 +172,7 @@ fn a_newer_deployment_waits_until_the_command_of_the_one_before_has_ended() {
     world.run(3);
     let commands = world.commands();
     assert_eq!((commands.len(), commands[1].release, commands[1].run), (2, 2, true));
-    // Called off: it stops as well, and nothing ran.
+    // An abort also stops the command, and no replica has run.
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Steer { key: key("web"), act: Steering::Abort, why: None, deployment });
     world.run(3);

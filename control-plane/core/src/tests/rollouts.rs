@@ -1,4 +1,4 @@
-//! What no deployment may do, whatever users and the world do meanwhile.
+//! Safety and liveness properties of deployments under any sequence of user actions and faults.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::spec::{Amount, CanaryStep, Strategy as Way, Update};
 use optimus_common::{AllocId, DeploymentId, Millicores, Span, Timestamp, WorkloadKey};
 
-/// Whether the copy should run, and its node answers.
+/// Returns whether the allocation is a replica that should run and whose node is up.
 fn runs(state: &State, alloc: &Alloc) -> bool {
     alloc.run && !alloc.is_release_step() && state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }
@@ -22,7 +22,7 @@ fn running(state: &State, key: &WorkloadKey) -> u32 {
     state.allocs_of(key).filter(|a| runs(state, a)).count() as u32
 }
 
-/// Slots of a workload somebody serves in.
+/// Counts the workload's slots that have a serving replica.
 fn serving(state: &State, key: &WorkloadKey, copies: u32) -> u32 {
     let serves = |a: &&std::sync::Arc<Alloc>| runs(state, a) && a.index < copies && a.is_ready() && a.draining_since.is_none();
     state.allocs_of(key).filter(serves).map(|a| a.index).collect::<BTreeSet<_>>().len() as u32
@@ -36,8 +36,8 @@ fn under_way(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>>
     state.deployments.values().filter(|d| !d.phase.is_final())
 }
 
-/// How many slots there are, how many copies there may be beyond that, and in how many slots somebody must serve: by the
-/// deployment under way.
+/// Returns the bounds of the current deployment: the number of slots, the allowed extra replicas, and the minimum
+/// number of serving slots.
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_before(workload, d));
@@ -52,7 +52,7 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
                 Way::BlueGreen => copies,
                 _ => own.canary.of(copies),
             };
-            // Both sets are moved off a node that is drained as copies are at any other time.
+            // During a drain, both sets migrate with the usual surge.
             beside + if moves { surge } else { 0 }
         }
         _ => surge,
@@ -60,9 +60,11 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.at_most(copies))))
 }
 
-/// Fails where a plan of the leader, applied at `now`, did what none may: put more copies there than may be, or took one away
-/// that had to serve. `lost`: copies whose node was lost while they ran. Back again, they are there beside what replaced them until
-/// that has settled.
+/// Asserts that a plan applied at `now` neither exceeded the replica limit nor stopped a replica that had to keep
+/// serving.
+///
+/// `lost` holds the replicas whose node went down while they ran. After the node returns, they run beside their
+/// replacements until those have settled.
 fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSet<AllocId>, now: Timestamp) {
     let key = &workload.key;
     let (slots, most, least) = bounds(before, workload);
@@ -72,18 +74,17 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
 
     let (was, is) = (serving(before, key, workload.copies), serving(after, key, workload.copies));
     let own = update_of(before, key, workload.release);
-    // Where nobody said how many may be missing, one may go even when fewer serve: it would never end otherwise.
+    // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
     let least = if own.max_unavailable.is_some() { least } else { least.min(was.saturating_sub(1)) };
     assert!(is >= was.min(least), "{key}: {is} of {} serve, {least} must; {was} did", workload.copies);
-    // And none goes first while its successor could start beside it.
+    // Also, no replica stops first if its replacement could start beside it.
     let unsaid = own.max_unavailable.is_none() && own.max_surge.is_none();
     let release = before.release(key, workload.release).filter(|_| unsaid && is < was);
     let full = release.is_none_or(|r| scheduler::why_nowhere(after, key, &r.spec, now).is_some());
     assert!(full, "{key}: {is} serve where {was} did, with room for a successor beside them");
 }
 
-/// Goes through all that happened once more and looks at every plan. Applied twice it is as applied once, and the replay ends in
-/// the same state.
+/// Replays the log and checks every plan. Each plan must be idempotent, and the replay must end in the same state.
 fn check_every_plan(world: &World) {
     let (mut state, mut lost) = (State::default(), BTreeSet::new());
     for (index, proposal) in &world.log {
@@ -105,11 +106,12 @@ fn check_every_plan(world: &World) {
     assert_eq!(state.digest(), world.state.digest(), "a replay gives another state");
 }
 
-/// The longest a deployment may take that nobody hinders: each of its waits for a copy has the deadline, and the others their own.
+/// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
+/// the other waits.
 fn longest(state: &State, deployment: &Deployment) -> Span {
     let copies = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
-    // Until the first copy is ready, and after each one that is, up to the end of the last old one.
+    // One wait for the first replica, and one after each ready replica until the last old one has stopped.
     let rollout = 1 + copies;
     let steps = update.canary_steps();
     let (relapses, promotion, bakes, shifts) = match deployment.strategy {
@@ -117,15 +119,15 @@ fn longest(state: &State, deployment: &Deployment) -> Span {
         Way::BlueGreen => (RELAPSES_MAX, 1, update.hold.0, 1),
         Way::Canary => (RELAPSES_MAX, 1, steps.iter().map(|s| s.bake.0).sum::<u64>(), steps.len() as u64),
     };
-    // To begin, there, after a relapse, once promoted, and the same way back.
+    // Waits for the start, the rollout, each relapse, the promotion and the rollback.
     let waits = 1 + rollout + relapses + promotion + rollout;
     let share = (bakes + shifts * ROUTERS_MAX_WAIT.0) * u64::from(1 + relapses);
-    // Its own, and that of the deployment before, which may still be at work.
+    // The deployment's own release command, and that of the previous deployment, which may still be running.
     let command = update.release.map_or(0, |step| 2 * (step.timeout.0 + RELEASE_STEP_MARGIN.0));
     Span(deployment.deadline.0 * u64::from(waits) + share + command)
 }
 
-/// Somebody lets go at once what waits for a person.
+/// Immediately resumes or promotes every deployment that waits for a user.
 fn attend(world: &mut World) {
     let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
     let waiting: Vec<_> = under_way(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
@@ -135,7 +137,7 @@ fn attend(world: &mut World) {
     }
 }
 
-/// What may happen to `w0` while a release takes over: most of all that it gets on, a turn at a time.
+/// Generates actions on `w0` during a rollout, weighted toward single steps of progress.
 fn meanwhile() -> impl Generates<Value = Act> {
     prop_oneof![
         6 => Just(Act::Turn),
@@ -150,7 +152,7 @@ fn meanwhile() -> impl Generates<Value = Act> {
     ]
 }
 
-/// As [`meanwhile`], but the old release stays well, and two of the three nodes are always there.
+/// Like [`action_during_rollout`], but the old release stays healthy and two of the three nodes are always available.
 fn harmless() -> impl Generates<Value = Act> {
     prop_oneof![
         4 => Just(Act::Turn),
@@ -161,7 +163,7 @@ fn harmless() -> impl Generates<Value = Act> {
     ]
 }
 
-/// Release 1 of `w0` runs, and release 2 was just deployed, of which one copy more than its version says moves at a time.
+/// Builds a world in which release 1 of `w0` runs and release 2 has just been deployed with `parallel = version + 1`.
 fn updated(copies: u8, cpu: u16, version: u8, fixed: bool, way: u8) -> World {
     let mut world = World::new(3);
     let deploy = |version| Act::Deploy { workload: 0, copies, cpu, version, fixed, way };
@@ -206,7 +208,7 @@ proptest! {
         }
         let deployment = world.deployment("w0");
         if deployment.phase.is_final() {
-            return Ok(()); // too late
+            return Ok(()); // Too late to abort.
         }
         let kept = deployment.keeps_old() && !acts.iter().any(|act| matches!(act, Act::Tend { .. }));
         let by_itself = deployment.phase == DeploymentPhase::RollingBack;
@@ -223,7 +225,7 @@ proptest! {
         check_every_plan(&world);
     }
 
-    /// What is broken stays broken, and what is down stays down: only who has to decide does.
+    /// Faults are never repaired. Only the pending user decisions are made.
     #[test]
     fn property_every_deployment_ends_within_its_deadlines(acts in proptest::collection::vec(act(), 1..15)) {
         let mut world = World::new(3);
@@ -236,7 +238,7 @@ proptest! {
             attend(&mut world);
             world.run(1);
             for deployment in under_way(&world.state) {
-                // While a release command has not ended, its own time counts.
+                // A running release command has its own timeout.
                 let begun = deployment.prepared || update_of(&world.state, &deployment.key, deployment.release).release.is_none();
                 let until = view::deployment(&world.state, deployment).deadline_at;
                 prop_assert!(!begun || until.is_none_or(|at| at >= world.now), "{deployment:?} should have gone on at {until:?}");
@@ -249,7 +251,7 @@ proptest! {
         prop_assert!(!world.reconcile() || !world.behaviour.is_empty(), "it still has something to do");
     }
 
-    /// One look for as many copies as may move at a time, and a fixed number for the steps of the traffic.
+    /// A rollout takes one pass per `parallel` replicas, plus a fixed number for the traffic steps.
     #[test]
     fn property_each_strategy_converges_as_fast_as_it_may(copies in 1u32..12, parallel in 1u32..5, way in 0u8..3, nodes in 1usize..4) {
         let canary = Amount::Percent(30);

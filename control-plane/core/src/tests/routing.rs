@@ -1,4 +1,4 @@
-//! Traffic and routers, copies that were cut off or are to move, and plans.
+//! Traffic routing, disconnected and migrating replicas, and dry-run plans.
 
 use super::deployments::{blue_green, canary, rolling, updated, v};
 use super::*;
@@ -10,7 +10,7 @@ impl World {
         self.apply(Command::AckEndpoints { router: router.into(), generation });
     }
 
-    /// Who gets requests, with the weight.
+    /// Returns the replicas that receive requests, with their weights.
     fn routed(&self, name: &str) -> Vec<(AllocId, u32)> {
         crate::endpoints::set(&self.state, &key(name)).unwrap().endpoints.iter().map(|e| (e.alloc, e.weight)).collect()
     }
@@ -27,7 +27,7 @@ fn a_copy_stops_only_when_routers_know_or_take_too_long() {
     world.ack("edge-2");
     world.reconcile();
     world.agents();
-    // The first new copy is ready: its predecessor gets no more requests, and runs on.
+    // The first new replica is ready, so its predecessor gets no more requests but keeps running.
     let old = world.of("web", 1)[0];
     let before = world.generation("web");
     world.reconcile();
@@ -41,7 +41,7 @@ fn a_copy_stops_only_when_routers_know_or_take_too_long() {
     world.reconcile();
     assert!(!world.state.allocs[&old].run);
     world.agents();
-    // The second router says nothing more: two seconds, no longer.
+    // The second router goes silent. The wait ends after exactly two seconds.
     world.reconcile();
     world.agents();
     world.reconcile();
@@ -56,7 +56,7 @@ fn a_copy_stops_only_when_routers_know_or_take_too_long() {
     assert!(!world.state.allocs[&old].run);
     world.run(3);
     assert_eq!(world.phase("web"), DeploymentPhase::Succeeded);
-    // Silent for long, it is forgotten.
+    // A router that stays silent is removed.
     world.now = world.now + Span::secs(400);
     world.ack("edge-1");
     assert_eq!(world.state.routers.keys().collect::<Vec<_>>(), ["edge-1"]);
@@ -119,7 +119,7 @@ fn a_switch_that_a_clock_far_ahead_began_waits_no_longer_for_a_slow_router() {
     assert_ne!(world.phase("web"), DeploymentPhase::Shifting);
 }
 
-/// A copy on a node that goes away, and its replacement: (original, replacement).
+/// Disconnects a replica's node and lets it be replaced. Returns the node, the original and the replacement.
 fn cut_off(disconnect: Option<Disconnect>) -> (World, NodeId, AllocId, AllocId) {
     let mut world = World::new(2);
     world.deploy("web", WorkloadSpec { disconnect, ..v(1, 1, rolling(1)) });
@@ -234,7 +234,7 @@ fn a_plan_tells_what_a_deploy_then_does() {
         let mut expected = placed;
         expected.sort();
         assert_eq!(found, expected, "{update:?}");
-        // The same again is nothing, and a label needs no new copy.
+        // Deploying the same spec changes nothing, and a label change needs no new replica.
         let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(6)) };
         world.steer("web", Steering::Promote);
         world.run(30);

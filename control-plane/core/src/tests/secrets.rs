@@ -1,4 +1,4 @@
-//! Secrets: who is told which.
+//! Which secrets each node and workload receives.
 
 use std::cell::RefCell;
 
@@ -40,7 +40,7 @@ fn all_secrets_are_not_those_that_open_the_buckets_of_backups() {
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "DATABASE_URL", "LEVEL"].iter().for_each(|name| set(&mut world, name));
     let policy = BackupPolicy { to: Some("s3://acme/optimus".into()), ..backups::policy() };
     world.deploy("db", WorkloadSpec { backup: Some(Box::new(policy)), ..spec() });
-    // One it names, others there are, and one that it sets itself.
+    // The spec names one secret and sets one variable itself. The environment has further secrets.
     let asks = WorkloadSpec { secrets: vec!["TOKEN".into()], env: BTreeMap::from([("LEVEL".into(), "info".into())]), ..spec() };
     assert_eq!(world.state.all_secrets_for(&VaultKey::of(&key("web")), &asks), ["TOKEN", "DATABASE_URL"]);
 }

@@ -1,4 +1,4 @@
-//! Backups as the API shows them.
+//! Converts backup rows to API types.
 
 use std::collections::BTreeMap;
 
@@ -51,17 +51,17 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
     }
 }
 
-/// What is known of the copies of its backups in the places that its policy names.
+/// Returns the replication status of each secondary destination in the policy.
 fn copies(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
     let places = policy.map(|policy| policy.copies_to.as_slice()).unwrap_or_default();
     let shown = |to: &String| {
         let Copies { newest, missing, failed } = backups::copies(row, to);
-        api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // bounded
+        api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
     };
     places.iter().map(shown).collect()
 }
 
-/// The repositories of an environment's workloads, as each was when it was last written to.
+/// Lists the repositories of all environments, each with its usage at its last write.
 pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
     let mut found: BTreeMap<String, api::BackupRepository> = BTreeMap::new();
     for (key, row) in &state.backups {
@@ -134,7 +134,7 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
     }
 }
 
-/// What there is to go back to, and whether that was ever tried, in a sentence. None: there are no backups.
+/// Describes the newest backup and the last restore drill in one sentence. Returns `None` if there are no backups.
 pub(super) fn backups_in_words(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
     let row = state.backups.get(key)?;
     let newest = row.originals().next_back()?.at;
@@ -152,7 +152,7 @@ pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Backup
         policy: policy.cloned(),
         copies: copies(row, policy),
         next_at: row.next,
-        count: row.originals().count() as u32, // bounded
+        count: row.originals().count() as u32, // Bounded by `POINTS_MAX`.
         newest: row.points.last().map(|point| recovery_point(state, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
         proved: row.proof.as_ref().map(|proof| {

@@ -1,4 +1,4 @@
-//! Builds as the API shows them.
+//! Converts build rows to API types.
 
 use optimus_common::api::v1 as api;
 use optimus_common::api::v1::ReasonView;

@@ -1,4 +1,4 @@
-//! How the API shows a deployment.
+//! Converts deployment rows to API types.
 
 use optimus_common::Reason;
 use optimus_common::api::v1 as api;
@@ -43,14 +43,14 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         way,
     } = row;
     let workload = state.workload(key);
-    // While rolling back, what counts is the release it goes back to.
+    // During a rollback, count the replicas of the previous release.
     let counted = workload.map_or(*release, |w| w.release);
     let is_held = matches!(phase, DeploymentPhase::Held | DeploymentPhase::Building);
     let counted = if is_held { *release } else { counted };
     let own = state.release(key, *release);
     let counted_release = if counted == *release { own } else { state.release(key, counted) };
     let wanted = workload.map_or(0, |w| match counted_release {
-        // It is deployed when it may run; its runs have copies when they are due.
+        // A job is deployed once it may run. It has replicas only while runs are active.
         Some(release) if release.spec.kind == Kind::Job => 0,
         Some(release) if release.spec.kind == Kind::Daemon => reconciler::nodes_wanted(state, w, release).count() as u32,
         _ if phase.is_forward() => reconciler::wanted_now(state, w, row),
@@ -120,7 +120,8 @@ fn steps(state: &State, row: &Deployment, current: u32) -> Vec<DeploymentStepVie
     release.spec.update.canary_steps().iter().enumerate().map(shown).collect()
 }
 
-/// When it fails without progress, or is through with its bake. None while nobody waits for a time.
+/// Returns when the deployment times out without progress, or when its bake time ends. Returns `None` if it is not
+/// waiting for a time.
 fn deadline_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp> {
     if row.phase.is_final() || row.paused.is_some() {
         return None;
@@ -150,14 +151,14 @@ fn baked_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp
     Some(row.since? + bake)
 }
 
-/// Why it ended so, or what it waits for.
+/// Returns why the deployment ended as it did, or what it is waiting for.
 pub(super) fn why(state: &State, row: &Deployment) -> Option<Reason> {
     let is_held = matches!(row.phase, DeploymentPhase::Held | DeploymentPhase::Building);
     let own = row.reason.clone().filter(|_| is_held || !row.phase.is_forward());
     own.or_else(|| state.awaited_build(row).filter(|_| is_held).and_then(|build| state.why(build))).or_else(|| waiting_for(state, row))
 }
 
-/// What a deployment that is under way waits for, as far as it is not a copy of its own.
+/// Returns what an active deployment is waiting for, other than its own replicas.
 fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
     if row.phase.is_final() {
         return None;

@@ -1,4 +1,4 @@
-//! Projects and environments as the API shows them.
+//! Converts projects and environments to API types.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use optimus_common::{Name, Reason, Timestamp};
 use super::{live, wanted_and_ready};
 use crate::state::{Environment, EnvironmentKey, Origin, State, Workload};
 
-/// Workloads listed with an environment.
+/// Number of workloads listed with an environment.
 const WORKLOADS_SHOWN: usize = 100;
 
-/// The environments that somebody `sees`, by project.
+/// Returns the visible environments, grouped by project.
 pub fn projects(state: &State, sees: impl Fn(&EnvironmentKey) -> bool) -> BTreeMap<&Name, Vec<&EnvironmentKey>> {
     let mut projects: BTreeMap<&Name, Vec<&EnvironmentKey>> = BTreeMap::new();
     for key in state.environments.keys().filter(|key| sees(key)) {
@@ -21,7 +21,7 @@ pub fn projects(state: &State, sees: impl Fn(&EnvironmentKey) -> bool) -> BTreeM
     projects
 }
 
-/// A project of which somebody sees these environments.
+/// Summarizes a project over the given visible environments.
 pub fn project(state: &State, name: &Name, environments: &[&EnvironmentKey]) -> api::Project {
     let rows = environments.iter().filter_map(|key| state.environments.get(*key));
     let mut project = api::Project {

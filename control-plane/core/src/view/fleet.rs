@@ -1,4 +1,4 @@
-//! The fleet in numbers: one answer for an overview, however much there is.
+//! Aggregate counts of workloads and nodes, for overviews of clusters of any size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use super::glance::Glances;
 use super::wanted_and_ready;
 use crate::state::{Alloc, Release, State, Workload};
 
-/// Troubled workloads named.
+/// Number of degraded workloads listed by name.
 const TROUBLED_SHOWN: usize = 20;
 
-/// What a workload is doing, without looking at why, and how many copies are wanted and ready. `release`: the one that should run.
+/// Returns a workload's phase and its desired and ready replica counts, without computing reasons. `release` is the
+/// target release.
 pub(super) fn phase(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (WorkloadPhase, u32, u32) {
     let (wanted, ready) = wanted_and_ready(state, row, release, live);
     let under_way = row.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
@@ -38,7 +39,7 @@ fn word(phase: WorkloadPhase) -> &'static str {
     }
 }
 
-/// Of the workloads that somebody `sees`.
+/// Summarizes the visible workloads and all nodes.
 pub fn fleet(state: &State, now: Timestamp, glances: &Glances, sees: impl Fn(&WorkloadKey) -> bool) -> api::FleetSummary {
     let mut summary = api::FleetSummary { index: state.index, ..api::FleetSummary::default() };
     let mut copies = [0; Phase::ALL.len()];
@@ -72,7 +73,7 @@ pub fn fleet(state: &State, now: Timestamp, glances: &Glances, sees: impl Fn(&Wo
     summary
 }
 
-/// The workloads that somebody `sees`, counted by one of their properties.
+/// Counts the visible workloads, grouped by one property.
 pub fn summarize(
     state: &State,
     by: api::GroupBy,

@@ -1,5 +1,5 @@
-//! What workloads are doing, at a glance. To look at thousands of them takes long, and from one state to the next few are doing
-//! something else: so what was seen is kept.
+//! Cached status summaries of workloads. Computing thousands of them is slow, and few change from one state to the
+//! next.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -15,15 +15,15 @@ use super::{fleet, is_current, live};
 use crate::changes::Changed;
 use crate::state::{State, Workload};
 
-/// What a workload is doing, without looking at why.
+/// A workload's phase and counts, without reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Glance {
     pub phase: WorkloadPhase,
     pub copies_wanted: u32,
     pub copies_ready: u32,
-    /// Its copies on nodes that answer, by [phase](Phase::ALL).
+    /// Replicas on reachable nodes, counted by [phase](Phase::ALL).
     pub(super) copies: [u32; Phase::ALL.len()],
-    /// Its deployments that are not over.
+    /// Number of unfinished deployments.
     pub(super) deployments: u32,
 }
 
@@ -40,8 +40,8 @@ impl Glance {
     }
 }
 
-/// Those of the services of a state. What jobs and daemons are doing depends on more than themselves, and is looked at each time,
-/// as is everything before the first state was [followed](Glances::follow).
+/// Cache of the services' summaries. Jobs and daemons depend on more than their own rows and are computed on every
+/// read, as is everything before the first [update](SummaryCache::update).
 #[derive(Debug, Clone, Default)]
 pub struct Glances(OrdMap<WorkloadKey, Glance>);
 
@@ -52,7 +52,7 @@ impl Glances {
         glances
     }
 
-    /// Takes up what [has changed](crate::changes::between) on the way to `state`.
+    /// Updates the cache for the objects that [changed](crate::state_diff::between) on the way to `state`.
     pub fn follow(&mut self, state: &State, changed: &BTreeSet<Changed>) {
         for changed in changed {
             let Changed::Workload(key) = changed else { continue };
@@ -64,7 +64,7 @@ impl Glances {
         }
     }
 
-    /// The workloads of the state that was followed last, from after a key on.
+    /// Returns the workloads after `key` with their summaries. `state` must be the state of the last update.
     pub fn after<'a>(&'a self, state: &'a State, key: Option<&WorkloadKey>) -> impl Iterator<Item = (&'a Arc<Workload>, Glance)> {
         let from = || (key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone())), Bound::<WorkloadKey>::Unbounded);
         let mut kept = self.0.range(from()).peekable();
@@ -75,7 +75,7 @@ impl Glances {
         })
     }
 
-    /// All of them.
+    /// Returns all workloads with their summaries.
     pub fn all<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (&'a Arc<Workload>, Glance)> {
         self.after(state, None)
     }

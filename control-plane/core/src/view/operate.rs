@@ -1,4 +1,4 @@
-//! Jobs, runs, drains and rebalancing as the API shows them.
+//! Converts jobs, runs, drains and rebalancing to API types.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::drain;
 use crate::jobs;
 use crate::state::{Alloc, JobRow, JobRun, Node, RebalanceRow, Release, RunPhase, SkipReason, State, Trigger, Workload};
 
-/// Copies named with a run, and copies listed as left of a drain.
+/// Number of replicas listed with a run or as remaining in a drain.
 const COPIES_SHOWN: usize = 100;
 
 fn run_phase(phase: RunPhase) -> api::RunPhase {
@@ -80,7 +80,7 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
     }
 }
 
-/// None for what is no job.
+/// Converts a job. Returns `None` if the workload is not a job.
 pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
     let release = state.release(&row.key, row.release).filter(|r| r.spec.kind == Kind::Job)?;
     let unknown = JobRow::default();
@@ -107,14 +107,14 @@ pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
     })
 }
 
-/// What a job wants of copies at the moment, and how many of them run.
+/// Returns how many replicas a job currently needs, and how many are running.
 pub(super) fn job_copies(state: &State, row: &Workload) -> (u32, u32) {
     let wanted = state.live_runs(&row.key).filter(|r| r.phase == RunPhase::Active).map(|r| r.open_slots().count() as u32).sum();
     let runs = |a: &&Arc<Alloc>| a.run && a.is_ready();
     (wanted, state.allocs_of(&row.key).filter(runs).count() as u32)
 }
 
-/// What keeps a job from running, or went wrong with it last, until a run goes well. `release`: the one that should run.
+/// Returns what blocks a job, or why its last run failed, until a run succeeds. `release` is the target release.
 pub(super) fn job_trouble(state: &State, row: &Workload, release: Option<&Arc<Release>>) -> Option<optimus_common::Reason> {
     let release = release.filter(|r| r.spec.kind == Kind::Job)?;
     if let Some(lacks) = jobs::lacks(state, row, release, row.updated_at) {

@@ -1,4 +1,4 @@
-//! Deployments, builds, runs of jobs and work on backups as one list.
+//! Presents deployments, builds, job runs and backup runs as one list of operations.
 
 use optimus_common::api::v1::{BackupTask, BuildPhase, DeploymentPhase, Operation, OperationKind, OperationState};
 use optimus_common::{BuildId, DeploymentId, Timestamp, WorkloadKey};
@@ -6,7 +6,7 @@ use optimus_common::{BuildId, DeploymentId, Timestamp, WorkloadKey};
 use super::{backup_run, build, deployment};
 use crate::state::{BackupPhase, BackupRun, Build, Deployment, JobRun, RunPhase, State};
 
-/// A row of the state that is long work.
+/// A state row that represents a long-running operation.
 #[derive(Debug, Clone, Copy)]
 pub enum Work<'a> {
     Deployment(&'a Deployment),
@@ -16,7 +16,7 @@ pub enum Work<'a> {
 }
 
 impl<'a> Work<'a> {
-    /// All there is, in no order.
+    /// Returns all operations, in no particular order.
     pub fn all(state: &'a State) -> impl Iterator<Item = Self> {
         let deployments = state.deployments.values().map(|row| Work::Deployment(row));
         let builds = state.builds.values().map(|row| Work::Build(row));
@@ -24,7 +24,7 @@ impl<'a> Work<'a> {
         deployments.chain(builds).chain(runs).chain(state.runs.values().map(|row| Work::Run(row)))
     }
 
-    /// By the id that [`Work::id`] gives.
+    /// Finds an operation by its [`OperationRow::id`].
     pub fn find(state: &'a State, id: &str) -> Option<Self> {
         let (kind, id) = id.split_once('-')?;
         match kind {
@@ -41,7 +41,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// A deployment and its build have the same number, so each says what it is.
+    /// Returns the ID, prefixed with the kind because a deployment and its build share a UUID.
     pub fn id(&self) -> String {
         match self {
             Work::Deployment(row) => format!("deployment-{}", row.id),
@@ -70,7 +70,7 @@ impl<'a> Work<'a> {
     }
 }
 
-/// `part` of `whole`; all of it only when it is over.
+/// Returns `part` as a percentage of `whole`, capped at 99 because only a finished operation shows 100.
 fn percent(part: u32, whole: u32) -> Option<u8> {
     (whole > 0).then(|| (u64::from(part) * 100 / u64::from(whole)).min(99) as u8)
 }
@@ -103,7 +103,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
         }
         Work::Build(row) => {
             let (path, row) = (format!("/v1/builds/{}", row.id), build(state, row));
-            let steps = row.steps.len() as u32; // bounded by the plan
+            let steps = row.steps.len() as u32; // Bounded by the plan.
             Operation {
                 id,
                 kind: OperationKind::Build,

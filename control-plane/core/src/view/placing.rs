@@ -1,4 +1,4 @@
-//! Quotas, pools, volumes, devices and secrets as the API shows them.
+//! Converts quotas, pools, volumes, devices and secrets to API types.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use optimus_common::{Bytes, Millicores};
 use crate::scheduler;
 use crate::state::{Alloc, DEFAULT_POOL, Layout, Node, Pool, Quota, QuotaKey, Secret, SecretKey, State, Volume};
 
-/// Names listed with a pool, a volume or a node.
+/// Number of names listed with a pool, volume or node.
 const NAMES_SHOWN: usize = 100;
-/// Devices listed with a node.
+/// Number of devices listed with a node.
 const DEVICES_SHOWN: usize = 1000;
 
 fn cores(thousandths: u64) -> Millicores {
@@ -38,13 +38,13 @@ pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
     }
 }
 
-/// Names of all pools: those that something was set for, and those that a node is in. Costs a look at every node.
+/// Returns the names of all pools that have settings or nodes. Scans all nodes.
 pub fn pool_names(state: &State) -> BTreeSet<String> {
     let set = state.pools.keys().map(|name| name.to_string());
     set.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
 }
 
-/// None for a pool that has no node and no settings. Costs a look at every node.
+/// Converts a pool, or returns `None` if it has no nodes and no settings. Scans all nodes.
 pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     let row = state.pools.iter().find(|(known, _)| known.as_str() == name).map(|(_, row)| row);
     let mut shown = api::Pool {
@@ -81,7 +81,7 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     (shown.set || shown.nodes > 0 || name == DEFAULT_POOL).then_some(shown)
 }
 
-/// The row that a request asks for.
+/// Builds the stored row for a request's pool settings.
 pub fn pool_row(name: optimus_common::Name, settings: api::PoolSettings) -> Pool {
     let layout = match settings.layout {
         api::PoolLayout::Spread => Layout::Spread,
@@ -118,7 +118,7 @@ pub(super) fn host_reserve(reserve: HostReserve) -> api::NodeReserve {
     api::NodeReserve { cpu, memory, disk }
 }
 
-/// The devices of a node, with the copy each was given to.
+/// Lists a node's devices, each with the allocation that holds it.
 pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     if node.facts.devices.is_empty() {
         return vec![];
@@ -139,7 +139,7 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     shown
 }
 
-/// Volumes that live on a node. Costs a look at every volume.
+/// Lists the volumes on a node. Scans all volumes.
 pub(super) fn volumes_on(state: &State, node: &Node) -> Vec<String> {
     state.volumes.values().filter(|row| row.node == node.id).take(NAMES_SHOWN).map(|row| row.key.to_string()).collect()
 }
@@ -148,7 +148,7 @@ pub(super) fn allocation_devices(alloc: &Alloc) -> Vec<api::AllocationDevice> {
     alloc.devices.iter().map(|(kind, id)| api::AllocationDevice { kind: kind.clone(), id: id.clone() }).collect()
 }
 
-/// A secret as the API shows it: everything but its value.
+/// Converts a secret's metadata. The value is never included.
 pub fn secret(state: &State, key: &SecretKey, row: &Secret) -> api::Secret {
     let version = |v: &Arc<crate::state::SecretVersion>| api::SecretVersion { version: v.number, created_at: v.created_at };
     let reader = |w: &Arc<crate::state::Workload>| api::SecretReader {

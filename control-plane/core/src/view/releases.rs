@@ -1,4 +1,4 @@
-//! Releases as the API shows them.
+//! Converts release rows to API types.
 
 use optimus_common::api::releases as api;
 
@@ -16,6 +16,6 @@ pub fn release(state: &State, row: &Release, with_source: bool) -> api::Release 
         secrets: secrets.clone(),
         promoted_from: origin.as_ref().map(super::origin),
         source: source.as_deref().filter(|_| with_source).map(str::to_owned),
-        drift: None, // read from the file by whoever asks for one release
+        drift: None, // Filled in from the file when a single release is requested.
     }
 }

@@ -1,11 +1,11 @@
-//! The quick way places as the plain way does; victims are as few as they can be.
+//! Property tests: the cached fast path places like a full evaluation, and preemption picks minimal victim sets.
 
 use proptest::prelude::*;
 use proptest::strategy::Strategy;
 
 use super::*;
 
-/// A line of a spec, or none.
+/// Generates the placement lines of a spec.
 fn placement() -> impl Strategy<Value = String> {
     let constraint = prop_oneof![
         4 => Just(""),
@@ -41,7 +41,7 @@ fn placement() -> impl Strategy<Value = String> {
 struct Made {
     /// Labels, pool, devices and load of each node.
     nodes: Vec<(u8, u8, bool, u8, u8, u16)>,
-    /// Copies that are there: of the workload itself or another, on which node, ended or not.
+    /// Existing allocations: whether each belongs to the workload under test, its node, and whether it has ended.
     copies: Vec<(bool, u8, bool)>,
     pack: bool,
     quota: Option<u8>,
@@ -94,11 +94,11 @@ fn cluster(made: &Made, spec: &WorkloadSpec) -> Cluster {
 }
 
 proptest! {
-    // A long run meets many nodes with room, where nobody has to give way.
+    // Long runs reject many cases in which the node has capacity and nothing is preempted.
     #![proptest_config(ProptestConfig { max_global_rejects: 1 << 20, ..ProptestConfig::default() })]
 
-    /// Each copy of a plan goes where it would go if all nodes were looked at afresh, after the copies before it had
-    /// been committed; and whether it may is what `fits` says then.
+    /// Each placement of a plan matches a fresh evaluation of all nodes after the earlier placements are committed, and
+    /// passes `fits`.
     #[test]
     fn property_the_quick_way_places_as_the_plain_way(made in made(), lines in placement(), copies in 1usize..25, trouble in proptest::collection::vec(0usize..12, 0..3)) {
         let spec = super::spec(&lines);
@@ -119,7 +119,7 @@ proptest! {
             let devices = allot_devices(&cluster.state, node, &spec);
             cluster.insert("web", alloc, node, ports, devices);
         }
-        // What is kept with the state is what a fresh count gives.
+        // The incremental indexes equal a full rebuild.
         let mut recounted = cluster.state.clone();
         recounted.reindex();
         prop_assert_eq!(recounted, cluster.state.clone());
@@ -129,8 +129,8 @@ proptest! {
         }
     }
 
-    /// Without the victims there is room, with any one of them left there is not, and no single copy would have done
-    /// where two or more are named.
+    /// The request fits without the victims, and does not fit if any one of them stays. Several victims are chosen only
+    /// if no single one would do.
     #[test]
     fn property_no_victim_could_have_stayed(
         copies in proptest::collection::vec((1u32..20, 1u32..20, 0u8..100, any::<bool>()), 1..14),
@@ -181,7 +181,7 @@ proptest! {
     }
 }
 
-/// Looks at every node with nothing kept from before: the best that `fits`, the lowest id among equals.
+/// Evaluates every node without cached results. Returns the best one that `fits`, with ties going to the lowest ID.
 fn judge_plainly(state: &State, ask: Ask<'_>) -> Option<NodeId> {
     let mut best: Option<(u64, NodeId)> = None;
     let mut verdicts = View::of(state, NOW).judge(ask);

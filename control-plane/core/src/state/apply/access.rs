@@ -1,4 +1,4 @@
-//! Changes of who may do what.
+//! Applies changes to users, roles and credentials, and writes the audit log.
 
 use optimus_common::{Name, SessionId, UserName};
 
@@ -18,7 +18,7 @@ impl Step<'_> {
         Arc::make_mut(&mut self.state.access)
     }
 
-    /// What anybody may do has changed.
+    /// Records that permissions changed, and emits an event.
     fn changed(&mut self, subject: &str, what: Happened) -> Applied {
         let index = self.index;
         self.access().changed = index;
@@ -283,7 +283,8 @@ impl Step<'_> {
         Ok(self.done())
     }
 
-    /// Done in any case: whoever asked sees by the session whether his secret was taken.
+    /// Rotates a refresh token. The result is always `Done`; the caller reads the session to see whether the token was
+    /// accepted.
     fn refresh(&mut self, id: SessionId, family: &[u8], presented: &[u8], next: Vec<u8>, expires_at: Timestamp) -> Applied {
         let at = self.at;
         let goes_on = |session: &&mut Arc<Session>| !session.browser && session.expires_at > at && session.family_hash == family;
@@ -295,7 +296,7 @@ impl Step<'_> {
             session.expires_at = session.ends.map_or(expires_at, |ends| ends.min(expires_at));
             return self.done();
         }
-        // The answer to the last one was lost, if nobody has used what was in it.
+        // The previous response was lost if the token it contained has not been used.
         let again = |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_AGAIN;
         if session.secret_hash == next && session.before.as_ref().is_some_and(again) {
             return self.done();
@@ -306,7 +307,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// A command somebody is answerable for, and the row that says so, in one.
+    /// Applies a command and appends its audit entry, atomically.
     pub(super) fn acted(&mut self, actor: Actor, command: Command) -> Applied {
         self.actor = Some(actor.who.clone());
         let named = super::told::named(&command);
@@ -327,7 +328,7 @@ impl Step<'_> {
         answer
     }
 
-    /// Whether a user has asked for this, and not the holder of the admin token.
+    /// Returns whether the actor is a user, as opposed to the holder of the admin token.
     pub(super) fn is_a_user(&self) -> bool {
         self.actor.as_ref().is_some_and(|who| who.starts_with("user "))
     }

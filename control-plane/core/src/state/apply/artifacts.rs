@@ -1,4 +1,4 @@
-//! Which servers hold which artifacts.
+//! Applies changes to which servers hold which artifacts.
 
 use optimus_common::artifact::Digest;
 
@@ -16,7 +16,7 @@ impl Step<'_> {
                 let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, made_of: None };
                 let mut row = known.clone().unwrap_or(fresh);
                 row.holders.insert(server);
-                // Sent again: somebody is about to use it.
+                // A repeated upload means that the artifact is about to be used.
                 if known.as_ref().is_some_and(|row| row.holders.contains(&server)) {
                     row.used_at = row.used_at.max(self.at);
                 }
@@ -46,7 +46,8 @@ impl Step<'_> {
         self.done()
     }
 
-    /// A release that names an artifact keeps it; one that is not stored cannot be deployed.
+    /// Returns an error if an item refers to an artifact that is not stored. Once deployed, the release keeps its
+    /// artifact from being collected.
     pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<Refusal> {
         let named = items.iter().filter_map(|item| item.spec.artifact);
         named
@@ -61,7 +62,7 @@ impl Step<'_> {
         }
     }
 
-    /// A server that left took its files with it.
+    /// Removes a server that left the cluster from the holders of all artifacts.
     pub(super) fn forget_holder(&mut self, server: u64) {
         let held: Vec<Digest> = self.state.artifacts.iter().filter(|(_, row)| row.holders.contains(&server)).map(|(d, _)| *d).collect();
         for digest in held {

@@ -1,4 +1,4 @@
-//! The steps of a CA rotation, and what members say of their trust and their clocks.
+//! Applies CA rotation steps, root key replacement, and members' reports of trust and clock skew.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ impl Step<'_> {
         let Some(cluster) = &mut self.state.cluster else { return Applied::Refused(Refusal::NoCluster) };
         let Authorities { signing, newest, steps, rotation, .. } = &mut cluster.authorities;
         match rotation {
-            Some(under_way) if under_way.number == number && under_way.certificate == certificate => return self.unchanged(), // proposed twice
+            Some(under_way) if under_way.number == number && under_way.certificate == certificate => return self.unchanged(), // Duplicate proposal.
             Some(_) => return Applied::Refused(Refusal::RotationUnderWay),
-            // Made from an older view: its cross certificate may be by a CA that no longer signs.
+            // The proposal comes from a stale view, so its cross certificate may be from a CA that no longer signs.
             None if number != newest.saturating_add(1) => return Applied::Refused(Refusal::RotationUnderWay),
             None => {}
         }
@@ -40,20 +40,20 @@ impl Step<'_> {
         self.done()
     }
 
-    /// The present CA's key is sealed with another root key from now on.
+    /// Replaces the root key, storing the CA key and the data keys encrypted with the new one.
     pub(super) fn rewrap(&mut self, Rewrap { steps, root_key, ca_key_sealed, holders, vaults }: Rewrap) -> Applied {
         let Some(cluster) = &mut self.state.cluster else { return Applied::Refused(Refusal::NoCluster) };
         if cluster.authorities.root_key == root_key {
-            return self.unchanged(); // proposed twice
+            return self.unchanged(); // Duplicate proposal.
         }
-        // While a CA is announced its key is sealed, too.
+        // During a rotation, the new CA's key is also encrypted with the old root key.
         if cluster.authorities.rotation.is_some() || cluster.authorities.steps != steps {
             return Applied::Refused(Refusal::RotationUnderWay);
         }
         if let Some(without) = self.state.servers.keys().find(|id| !holders.contains(id)) {
             return Applied::Refused(Refusal::RootKeyNotHeld(*without));
         }
-        // An environment got its first secret meanwhile: its key would be lost with the old root key.
+        // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
         let sealed: BTreeMap<&VaultKey, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
         if let Some((key, _)) = self.state.vaults.iter().find(|(key, vault)| sealed.get(key) != Some(&&vault.id)) {
             return Applied::Refused(Refusal::OtherVault(key.clone()));
@@ -61,15 +61,15 @@ impl Step<'_> {
         for (key, id, key_sealed) in vaults {
             self.state.vaults.insert(key, Arc::new(Vault { id, key_sealed, root_key: vec![] }));
         }
-        // What access tokens are signed with is sealed with the old one, too: the next log-in makes a new key.
+        // The token signing keys are also encrypted with the old root key. The next login creates a new one.
         let access = Arc::make_mut(&mut self.state.access);
         access.signing.clear();
         access.vouching.clear();
         cluster.ca_key_sealed = ca_key_sealed;
         cluster.authorities.root_key = root_key;
         cluster.authorities.steps += 1;
-        // A CA made before has its key sealed with the old one, and nobody could open it: its number is taken now. Servers of before
-        // take none, and would number the next CA otherwise.
+        // A CA prepared earlier has its key encrypted with the old root key and would be unusable, so its number is
+        // skipped. Older servers skip none and would number the next CA differently.
         if cluster.version >= 4 {
             cluster.authorities.newest = cluster.authorities.newest.saturating_add(1);
         }
@@ -77,13 +77,13 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Gives the rotation to CA `number` up while the old CA still signs.
+    /// Aborts the rotation to CA `number`. This is possible only while the old CA still signs.
     pub(super) fn abort_rotation(&mut self, number: u32) -> Applied {
         let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else {
             return Applied::Refused(Refusal::NoCluster);
         };
         match &authorities.rotation {
-            // Also what was proposed twice.
+            // This also covers a duplicate proposal.
             None if number <= authorities.newest && number != authorities.signing => return self.unchanged(),
             None => return Applied::Refused(Refusal::NoRotation),
             Some(rotation) if rotation.number != number => return Applied::Refused(Refusal::NoRotation),
@@ -113,7 +113,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// The leader has counted how long the phase has lasted. It never becomes less.
+    /// Records how long the phase has lasted, as measured by the leader. The value never decreases.
     pub(super) fn rotation_waited(&mut self, number: u32, phase: RotationPhase, waited: Span) -> Applied {
         let rotation = self.state.cluster.as_mut().and_then(|c| c.authorities.rotation.as_mut());
         match rotation.filter(|r| r.number == number && r.phase == phase && r.waited < waited) {
@@ -123,7 +123,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Ends the phase `from` of the rotation to CA `number`, if it is over.
+    /// Ends phase `from` of the rotation to CA `number`, if the phase is complete.
     pub(super) fn step_rotation(&mut self, number: u32, from: RotationPhase) -> Applied {
         let at = self.at;
         let now = |r: &Rotation| r.number == number && r.phase == from;
@@ -148,7 +148,7 @@ impl Step<'_> {
         let mut message = match from {
             RotationPhase::Announce => {
                 std::mem::swap(&mut cluster.ca_certificate, &mut rotation.certificate);
-                // The old CA signs no more, so its key goes.
+                // The old CA stops signing, so its key is discarded.
                 cluster.ca_key_sealed = std::mem::take(&mut rotation.key_sealed);
                 *cross = std::mem::take(&mut rotation.cross);
                 *signing = number;
@@ -178,7 +178,7 @@ impl Step<'_> {
 
     pub(super) fn member_ca(&mut self, member: Member, trusted: u32, signer: u32) -> Applied {
         let newest = self.state.cluster.as_ref().map_or(0, |c| c.trusted().1);
-        // Nobody can trust what does not exist.
+        // A member cannot trust a CA that does not exist.
         let (trusted, signer) = (trusted.min(newest), signer.min(newest));
         match member {
             Member::Server(id) => match self.state.servers.get_mut(&id) {

@@ -1,4 +1,5 @@
-//! Backups: asked for, begun and ended, one after the other for each workload. The leader decides ([`crate::backups`]).
+//! Applies backup steps. A workload's runs execute one at a time, and the leader decides the steps in
+//! [`crate::backups`].
 
 use std::collections::BTreeSet;
 
@@ -13,14 +14,14 @@ use crate::state::{
     LetGo, POINTS_MAX, Proof, REPOSITORIES_MAX, RecoveryPoint, Rewind, SAID_MAX, Seen, Vault, VaultKey, Volume, VolumeKey,
 };
 
-/// Runs of one workload that wait.
+/// Maximum number of queued runs per workload.
 const WAITING_MAX: usize = 10;
-/// Restores in place that are remembered of one workload.
+/// Number of in-place restores remembered per workload.
 const REWINDS_MAX: usize = 50;
-/// Longest sealed key of repositories.
+/// Maximum size of an encrypted repository key.
 const KEY_MAX: usize = 4096;
 
-/// The last look at each place is remembered, of as many as there may be repositories.
+/// Records the latest verification of a destination, keeping at most [`REPOSITORIES_MAX`] destinations.
 fn seen(all: &mut Vec<Seen>, new: Seen) {
     all.retain(|known| known.copies_in != new.copies_in);
     all.push(new);
@@ -29,7 +30,7 @@ fn seen(all: &mut Vec<Seen>, new: Seen) {
 }
 
 impl Step<'_> {
-    /// Drops the row of a workload that is gone and has left no backups.
+    /// Drops the row of a removed workload that has no backups left.
     pub(super) fn forget_backups(&mut self, key: &WorkloadKey) {
         let is_empty = |row: &Arc<BackupRow>| row.points.is_empty() && row.let_go.is_empty() && row.live().next().is_none();
         if self.state.backups.get(key).is_some_and(is_empty) {
@@ -61,7 +62,7 @@ impl Step<'_> {
                 }
                 Some(())
             }
-            BackupStep::Due { .. } => None, // an instant is decided once
+            BackupStep::Due { .. } => None, // Each scheduled time is decided only once.
             BackupStep::Ask { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
             BackupStep::Ask { id, task, trigger } => {
                 if row.live().count() >= WAITING_MAX {
@@ -75,7 +76,7 @@ impl Step<'_> {
                 let started =
                     row.run(number).filter(|run| run.phase == BackupPhase::Starting).map(|run| has_started(self.state, &key, run, self.at));
                 match started {
-                    // It was decided of an older state.
+                    // The step was decided on an older state.
                     Some(None | Some(Ok(()))) => None,
                     started => self.change_run(&mut row, number, |run, at| {
                         (run.phase, run.node, run.since) = (phase, Some(node), at);
@@ -121,14 +122,15 @@ impl Step<'_> {
             self.forget_backups(&key);
         }
         if stops {
-            self.stop_workload(key); // it may be stopped already
+            self.stop_workload(key); // The workload may already be stopped.
         }
         self.done()
     }
 
-    /// None: there are no such backups. `named`: of copies, the original.
+    /// Marks backups and their copies for deletion. `named` holds the IDs of the originals. Returns `None` if no backup
+    /// matches.
     fn let_go(&mut self, key: &WorkloadKey, row: &mut BackupRow, named: &BTreeSet<String>) -> Result<Option<()>, Refusal> {
-        // Who reads them ends first. And no copy may come that nobody knows of.
+        // Runs that read these backups must end first. A running replication could otherwise create an untracked copy.
         let before: &BackupRow = row;
         let needs_them = |run: &&Arc<BackupRun>| match &run.task {
             BackupTask::Copy { to } => run.phase != BackupPhase::Waiting && to_copy(before, to).iter().any(|id| named.contains(id)),
@@ -149,7 +151,7 @@ impl Step<'_> {
         if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
             row.proof = None;
         }
-        let backups = gone.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // bounded
+        let backups = gone.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
         row.let_go.extend(gone.into_iter().map(|point| LetGo { point, removed_at: None }));
         self.event(EventKind::Backup, &key.to_string(), Happened::BackupsLetGo { backups, newest }, None);
         Ok(Some(()))
@@ -177,14 +179,14 @@ impl Step<'_> {
         row.runs.push(Arc::new(run));
     }
 
-    /// None: it is over, or was never there.
+    /// Modifies an unfinished run. Returns `None` if the run has ended or does not exist.
     fn change_run(&self, row: &mut BackupRow, number: u64, change: impl FnOnce(&mut BackupRun, Timestamp)) -> Option<()> {
         let run = row.runs.iter_mut().find(|run| run.number == number && !run.phase.is_final())?;
         change(Arc::make_mut(run), self.at);
         Some(())
     }
 
-    /// None: it is over, or too late.
+    /// Cancels a run. Returns `None` if it has ended or can no longer be cancelled.
     fn cancel_backup_run(
         &mut self,
         key: &WorkloadKey,
@@ -196,7 +198,7 @@ impl Step<'_> {
         let (phase, start) = (run.phase, run.stopped.then_some(start));
         self.change_run(row, number, |run, _| run.called_off = true)?;
         if phase == BackupPhase::Working {
-            return Some(()); // its agent is told, and says when it has ended
+            return Some(()); // The agent receives the cancellation and reports when the run has ended.
         }
         self.end_backup_run(key, row, number, Err("it had not begun".to_owned()), start)
     }
@@ -212,15 +214,15 @@ impl Step<'_> {
         let run = row.run(number)?;
         let (task, was, since, called_off) = (run.task.clone(), run.phase, run.since, run.called_off);
         if outcome.is_ok() && (run.undo.is_some() || (was == BackupPhase::Starting && start.is_some())) {
-            return None; // said once more, by who did not hear that it was heard
+            return None; // A repeated report from a sender that missed the acknowledgement.
         }
         if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) = (&outcome, start, was, &task) {
-            // What was restored has to prove itself.
+            // The workload must now start successfully on the restored data.
             self.change_run(row, number, |run, at| {
                 (run.phase, run.since, run.said) = (BackupPhase::Starting, at, outcome.said.chars().take(SAID_MAX).collect());
-                (run.trial, run.called_off) = (Some(deployment), false); // that came too late
+                (run.trial, run.called_off) = (Some(deployment), false); // A pending cancellation came too late.
             })?;
-            self.restart(key.clone(), deployment, true); // refused if it was removed meanwhile
+            self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
             return Some(());
         }
         let (phase, outcome) = match outcome {
@@ -241,7 +243,7 @@ impl Step<'_> {
         }
         for copy in copies {
             if row.points.iter().all(|known| known.snapshot != copy.snapshot) {
-                // Right before its original, which is the newest of that moment.
+                // Insert the copy just before its original, so that the original is the newest point with that time.
                 let at = row.points.partition_point(|point| point.known_at < copy.known_at);
                 row.points.insert(at, Arc::new(copy));
             }
@@ -259,19 +261,19 @@ impl Step<'_> {
         match &task {
             BackupTask::Forget { snapshots, .. } if phase == BackupPhase::Succeeded => {
                 row.points.retain(|point| !snapshots.contains(&point.snapshot));
-                // The second time their data goes, too.
+                // The second removal also frees the data.
                 row.let_go.retain(|gone| gone.removed_at.is_none() || !snapshots.contains(&gone.point.snapshot));
                 for gone in row.let_go.iter_mut().filter(|gone| snapshots.contains(&gone.point.snapshot)) {
                     gone.removed_at = Some(self.at);
                 }
             }
-            // Whether it runs on that or not.
+            // The data was rewound, whether or not the workload starts on it.
             BackupTask::Restore { snapshot, in_place: true, until, .. }
                 if phase == BackupPhase::Succeeded || was == BackupPhase::Starting =>
             {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
                 let to = point.map(|point| until.filter(|_| point.continuous).unwrap_or(point.at));
-                // Its workload may have written since.
+                // The workload may have written data since the start phase began.
                 let at = if was == BackupPhase::Starting { since } else { self.at };
                 row.rewinds.extend(to.map(|to| Rewind { to, at }));
                 let over = row.rewinds.len().saturating_sub(REWINDS_MAX);
@@ -295,7 +297,7 @@ impl Step<'_> {
                     proof.at = self.at;
                     let target = policy(self.state, key).and_then(|(_, policy)| policy.rto);
                     slow = target.filter(|target| proof.took > *target).map(|target| (proof.took, target));
-                    // None is of later than when it was made, whatever its node's clock said.
+                    // A backup cannot be newer than its drill, regardless of its node's clock.
                     let of = |proof: &Proof| proof.of.min(known(proof.at, self.at));
                     if row.proof.as_ref().is_none_or(|before| of(before) <= of(&proof)) {
                         row.proof = Some(proof);
@@ -312,7 +314,7 @@ impl Step<'_> {
             !drop
         });
         if let Some(deployment) = start {
-            self.restart(key.clone(), deployment, true); // refused if it was removed meanwhile
+            self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
         }
         let what = match phase {
             BackupPhase::Cancelled => Happened::BackupCalledOff { said },
@@ -325,7 +327,7 @@ impl Step<'_> {
         Some(())
     }
 
-    /// What was restored beside is there as volumes, for whoever wants to use it.
+    /// Registers the data of a side-by-side restore as new volumes.
     fn new_volumes(&mut self, key: &WorkloadKey, of: &RecoveryPoint, paths: &[String], into: Option<&Name>, node: NodeId, number: u64) {
         let wanted = |(name, _): &(String, Name)| {
             let is_in = |path: &String| path.trim_start_matches('/').split('/').next().is_none_or(|top| top.is_empty() || top == name);
@@ -334,13 +336,14 @@ impl Step<'_> {
         let volumes = of.volumes.iter().map(|name| (name.to_string(), name.clone()));
         let directories = of.directories.iter().map(|path| (directory::name_of(path), directory::volume_of(path)));
         for (_, name) in volumes.chain(directories).filter(wanted) {
-            let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // too long for one
+            let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // The name is too long.
             let (project, environment) = (key.project.clone(), into.unwrap_or(&key.environment).clone());
-            self.set_volume(Volume { key: VolumeKey { project, environment, name }, node }); // refused if there are too many
+            self.set_volume(Volume { key: VolumeKey { project, environment, name }, node }); // Rejected if there are too many volumes.
         }
     }
 
-    /// With `replace`, an environment's key takes the place of the one it has; else the first one stays.
+    /// Stores an environment's backup key, or the recovery key. An environment's existing key is kept unless `replace`
+    /// is set.
     pub(super) fn set_backup_key(&mut self, environment: Option<VaultKey>, sealed: Vec<u8>, vault: Vault, replace: bool) -> Applied {
         if sealed.len() > KEY_MAX {
             return too_many("bytes of a key", KEY_MAX as u64);

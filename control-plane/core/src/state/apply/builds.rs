@@ -1,4 +1,4 @@
-//! Builds: wanted by deployments, given to nodes, done.
+//! Applies build steps: creating builds for deployments, assigning them to nodes and recording their results.
 
 use optimus_common::BuildId;
 use optimus_common::api::v1::BuildPhase;
@@ -7,18 +7,18 @@ use optimus_common::spec::WorkloadSpec;
 use super::*;
 use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildStep, Made, is_unbuilt, plan_digest};
 
-/// Workloads that events about one build name.
+/// Maximum number of workloads that get an event about one build.
 const TOLD_MAX: usize = 10;
 
 impl Step<'_> {
-    /// The spec with what was built for it before, if that is still there.
+    /// Returns the spec with the output of an earlier identical build, if that output is still stored.
     pub(super) fn as_built(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Arc<WorkloadSpec>> {
         let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
         let build = self.state.built_before(source, plan_digest(&key.project, dir_of(spec), plan))?;
         build.applied_to(spec).map(Arc::new)
     }
 
-    /// What a release that is held waits for: nothing, if it was built before.
+    /// Returns the build that a held release must wait for, or `None` if it needs none or can reuse an earlier one.
     pub(super) fn build_for(&mut self, key: &WorkloadKey, release: u64, id: BuildId) -> Option<BuildId> {
         let spec = self.state.release(key, release)?.spec.clone();
         match self.as_built(key, &spec) {
@@ -38,7 +38,7 @@ impl Step<'_> {
         (wanted > 0 && live() + wanted > BUILDS_LIVE_MAX).then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
     }
 
-    /// The build that a workload waits for from now on: one that is under way already, or a new one with this id.
+    /// Subscribes the workload to an identical unfinished build, or creates a new build with this ID.
     fn want_build(&mut self, key: &WorkloadKey, spec: &WorkloadSpec, id: BuildId) -> Option<BuildId> {
         let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
         let digest = plan_digest(&key.project, dir_of(spec), plan);
@@ -122,7 +122,7 @@ impl Step<'_> {
         if phase != build.phase {
             (build.phase, build.since) = (phase, self.at);
         }
-        // What watches a deployment is woken by events of its workload.
+        // Clients that watch a deployment are woken by its workload's events.
         let told = match build.phase {
             BuildPhase::Waiting => None,
             BuildPhase::Succeeded => Some((Happened::Built(self.at.since(build.started_at.unwrap_or(self.at))), None)),
@@ -139,7 +139,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Gives what was made to the releases that wait for it.
+    /// Applies the build's output to the releases that wait for it.
     fn hand_out(&mut self, build: &Build) {
         for key in &build.wanted_by {
             let held = self.state.workload(key).and_then(|row| self.state.held_deployment(row));
@@ -152,7 +152,8 @@ impl Step<'_> {
     }
 }
 
-/// Where in its artifact the source is. In a container `dir` is a place there.
+/// Returns the source directory within the artifact. For containers there is none, because `dir` is a path inside the
+/// container.
 fn dir_of(spec: &WorkloadSpec) -> Option<&str> {
     spec.dir.as_deref().filter(|_| spec.driver == optimus_common::spec::Driver::Process)
 }

@@ -1,4 +1,4 @@
-//! The life of a deployment. What its phases mean is in [`crate::deployments`].
+//! Applies the steps of a deployment's lifecycle. [`crate::deployments`] describes the phases.
 
 use optimus_common::DeploymentId;
 use optimus_common::spec::Strategy;
@@ -7,20 +7,20 @@ use super::*;
 use crate::ahead::is_ahead;
 use crate::deployments::{RELAPSES_MAX, is_wanted, strategy_of};
 
-/// What a deployment begins with.
+/// Parameters of a new deployment.
 pub(super) struct Begin {
     pub id: DeploymentId,
     pub release: u64,
-    /// What to go back to.
+    /// The release to roll back to.
     pub from: Option<u64>,
-    /// How many copies there were.
+    /// The replica count before the deployment.
     pub from_copies: u32,
     pub trigger: &'static str,
 }
 
 impl Step<'_> {
-    /// The release that proved itself, or where none has yet the one that serves; unless it was stopped on purpose. Of several
-    /// deployments in a row, none of which was through, what was there before the first counts.
+    /// Returns the release to roll back to: the stable release or, if there is none yet, the serving one. A stopped
+    /// workload has none. After several unfinished deployments in a row, the release before the first of them counts.
     pub(super) fn to_go_back_to(&self, workload: &Workload) -> Option<u64> {
         let serves = |release: &u64| self.state.allocs_of(&workload.key).any(|a| a.run && a.release == *release && a.is_ready());
         let before = || self.running_deployment(workload).and_then(|d| d.from_release);
@@ -28,13 +28,13 @@ impl Step<'_> {
         workload.stable.or_else(unproven).filter(|_| !workload.stopped)
     }
 
-    /// The row of a deployment; `Preparing`, unless there is nothing to prepare.
+    /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.
     pub(super) fn new_deployment(&self, workload: &Workload, begin: Begin, phase: DeploymentPhase) -> Deployment {
         let Begin { id, release, from, from_copies, trigger } = begin;
         let from_release = from.filter(|&from| from != release);
         let row = self.state.release(&workload.key, release).cloned();
         let old = from_release.and_then(|from| self.state.release(&workload.key, from)).map(|r| r.spec.clone());
-        // Tried again after its promotion it goes on from there: no whole old set is left to keep beside it.
+        // A retry after promotion continues from there, because no complete old set is left to keep.
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
         let goes_on =
             newest.filter(|d| trigger == "retry" && d.phase == DeploymentPhase::Failed && workload.release == release && !d.keeps_old());
@@ -42,7 +42,7 @@ impl Step<'_> {
             (Some(row), "deploy" | "retry") if goes_on.is_none() => strategy_of(old.as_deref(), &row.spec, row.fresh),
             _ => Strategy::Rolling,
         };
-        // No copy of it would be there if its command had not ended well.
+        // Replicas of the release exist only if its release command has succeeded.
         let begun = || self.state.allocs_of(&workload.key).any(|a| a.release == release && !a.is_release_step());
         let shut = row.as_ref().is_some_and(|row| is_wanted(workload, row, trigger)) && !begun();
         let scale = trigger == "scale" && !shut;
@@ -137,7 +137,7 @@ impl Step<'_> {
         self.state.deployments.get_mut(&id).map(Arc::make_mut)
     }
 
-    /// Forgets old releases and deployments, never those in use.
+    /// Drops old releases and deployments, except those in use.
     pub(super) fn trim_history(&mut self, key: &WorkloadKey, current: u64, stable: Option<u64>) {
         let mut used: Vec<u64> = self.state.allocs_of(key).map(|a| a.release).collect();
         let newest = self.state.workloads.get(key).and_then(|w| w.deployment).and_then(|id| self.state.deployments.get(&id));
@@ -186,7 +186,7 @@ impl Step<'_> {
                 row.lacks = Some(reason);
             }
             DeploymentStep::Progress { ready, .. } => {
-                // One whose deadline a clock far ahead has set counts anew from here.
+                // If a clock far ahead set the deadline, restart it from now.
                 if ready <= deployment.progress && !is_ahead(deployment.progress_at, at) {
                     return false;
                 }
@@ -211,7 +211,8 @@ impl Step<'_> {
                 self.end_deployment(id, DeploymentPhase::Succeeded, None);
             }
             DeploymentStep::Fail { reason, .. } => {
-                // On the way back only that way's own deadline counts: the plan that began it may be proposed twice.
+                // During a rollback only the rollback's own deadline counts, because the plan that started it may be
+                // proposed twice.
                 if deployment.phase == DeploymentPhase::RollingBack && at < deployment.progress_at + deployment.deadline {
                     return false;
                 }
@@ -221,7 +222,7 @@ impl Step<'_> {
                 if deployment.phase != DeploymentPhase::RollingBack {
                     return false;
                 }
-                // The reason it failed stays.
+                // Keep the original failure reason.
                 let phase = if deployment.called_off { DeploymentPhase::Cancelled } else { DeploymentPhase::RolledBack };
                 self.end_deployment(id, phase, deployment.reason.clone());
             }
@@ -232,15 +233,15 @@ impl Step<'_> {
     fn enter(&mut self, old: &Deployment, to: DeploymentPhase, step: u32, weight: Option<u32>, excused: bool) {
         let (at, keeps_way) = (self.at, self.keeps_ways());
         let Some(row) = self.change(old.id) else { return };
-        // The next step of a canary shifts again, which is no way back.
+        // The next canary step enters `Shifting` again, which is not a relapse.
         let back = to <= DeploymentPhase::Health
             && matches!(old.phase, DeploymentPhase::Shifting | DeploymentPhase::Baking | DeploymentPhase::Promoting);
-        // The time of a wait is not held against what comes after it.
+        // Time spent waiting does not count against the deadline of the following phase.
         let fresh_clock = to > DeploymentPhase::Health || old.phase == DeploymentPhase::Preparing || step != old.step || back;
         row.phase = to;
         row.since = Some(at);
         if step != row.step || weight != row.weight {
-            row.close_count(); // compared is what had the same share at the same time
+            row.close_count(); // Only traffic from the same period and weight is comparable.
         }
         row.weight = weight;
         row.step = step;
@@ -283,7 +284,7 @@ impl Step<'_> {
         self.event(EventKind::DeploymentPromoted, &subject, Happened::DeploymentPromoted(release), None);
     }
 
-    /// The release does not do: back to the one before, if there is another, and it may come back by itself.
+    /// Fails a deployment. It rolls back if there is a different previous release and automatic rollback is enabled.
     fn fail(&mut self, deployment: &Deployment, workload: Workload, reason: Reason) {
         let (key, id) = (&deployment.key, deployment.id);
         let release = self.state.release(key, deployment.release).cloned();
@@ -300,7 +301,8 @@ impl Step<'_> {
         }
     }
 
-    /// A phase of the same deployment: no new release, no canary, and what still runs of the old one stays.
+    /// Starts a rollback as a phase of the same deployment. It creates no release, uses no canary and keeps the old
+    /// replicas that still run.
     pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, before: u64, reason: Reason) {
         let copies = deployment.from_copies.unwrap_or(workload.copies);
         self.put_workload(Workload { release: before, copies, updated_at: self.at, revision: self.index, ..workload });

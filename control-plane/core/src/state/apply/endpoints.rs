@@ -1,20 +1,20 @@
-//! Generations of endpoints, and the routers that take them on.
+//! Tracks endpoint generations and the routers' acknowledgements.
 
 use super::*;
 use crate::ahead::known;
 use crate::deployments::analysis::Sample;
 use crate::endpoints::ROUTER_SILENT;
 
-/// The same said again sooner than this changes nothing.
+/// An identical acknowledgement within this time is ignored.
 const HEARD_AGAIN: Span = Span::secs(30);
 
 impl Step<'_> {
-    /// The endpoints of a workload are others from here on.
+    /// Starts a new endpoint generation for a workload.
     pub(super) fn rerouted(&mut self, key: &WorkloadKey) {
         self.state.routes.insert(key.clone(), self.index);
     }
 
-    /// As [`Step::rerouted`], for each workload with a copy that serves on a node.
+    /// Calls [`Applier::bump_endpoints`] for each workload with a serving replica on the node.
     pub(super) fn rerouted_on(&mut self, node: NodeId) {
         let serves = |a: &&Arc<Alloc>| a.run && a.is_ready() && !a.ports.is_empty();
         let keys: Vec<WorkloadKey> = self.state.allocs_on(node).filter(serves).map(|a| a.key.clone()).collect();
@@ -23,7 +23,8 @@ impl Step<'_> {
         }
     }
 
-    /// Counts of copies that are not being compared are left aside.
+    /// Adds a router's traffic counts to the canary analysis. Counts for replicas that are not being compared are
+    /// ignored.
     pub(super) fn count_traffic(&mut self, router: String, generation: u64, counts: Vec<(AllocId, Sample)>) -> Applied {
         let acked = self.ack_endpoints(router, generation);
         if matches!(acked, Applied::Refused(_)) {
@@ -55,7 +56,7 @@ impl Step<'_> {
         if before.is_none() && self.state.routers.len() >= ROUTERS_MAX {
             return too_many("routers", ROUTERS_MAX as u64);
         }
-        // A router that lost its memory says less than before: it is believed.
+        // A lower generation is accepted, because the router may have lost its state.
         if before.is_some_and(|row| row.generation == generation && at.since(known(row.heard_at, at)) < HEARD_AGAIN) {
             return self.unchanged();
         }

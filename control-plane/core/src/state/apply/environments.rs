@@ -1,7 +1,7 @@
-//! Environments, and the deployments they keep from beginning.
+//! Applies changes to environments, and to the deployments that they hold.
 //!
-//! A deployment that is held has touched nothing: its workload runs the release before, can be scaled, restarted and rolled back,
-//! and knows of it only by its id. Let in, it begins as if it had been asked for at that moment.
+//! A held deployment has changed nothing. Its workload runs the previous release, can be scaled, restarted and rolled
+//! back, and only stores the deployment's ID. Once admitted, the deployment starts as if it had just been requested.
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::{BuildId, Name};
@@ -10,11 +10,11 @@ use super::deployments::Begin;
 use super::*;
 use crate::state::{Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, Row, SecretKey};
 
-/// From this version on every server keeps rows of environments.
+/// The cluster version from which all servers store environment rows.
 pub(super) const ENVIRONMENTS_SINCE: u32 = 4;
 
 impl Step<'_> {
-    /// Makes the row of an environment that something is deployed to.
+    /// Creates the row for a workload's environment if it does not exist.
     pub(super) fn know_environment(&mut self, key: &WorkloadKey) {
         let key = EnvironmentKey::of(key);
         let version = self.state.cluster.as_ref().map_or(LEVEL, |cluster| cluster.version);
@@ -25,7 +25,7 @@ impl Step<'_> {
         self.state.environments.insert(key, Arc::new(row));
     }
 
-    /// Drops the row of one that has no rules, and nothing in it any more. Deploying there makes it anew.
+    /// Drops the row of an empty environment that has no rules. The next deploy recreates it.
     pub(super) fn forget_environment(&mut self, key: &EnvironmentKey) {
         let plain = self.state.environments.get(key).is_some_and(|row| row.rules == EnvironmentRules::default());
         let is_here = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
@@ -38,7 +38,7 @@ impl Step<'_> {
         }
     }
 
-    /// Those of before there were any.
+    /// Creates rows for environments that predate the table.
     pub(super) fn know_all_environments(&mut self) {
         let keys: Vec<WorkloadKey> = self.state.workloads.keys().cloned().collect();
         keys.iter().for_each(|key| self.know_environment(key));
@@ -79,7 +79,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// What a workload would ask for above the maximum of its environment.
+    /// Returns an error if a workload would exceed its environment's maximums.
     pub(super) fn above_maximum(
         &self,
         key: &WorkloadKey,
@@ -90,17 +90,18 @@ impl Step<'_> {
         Some(Refusal::AboveMaximum { key: key.clone(), above })
     }
 
-    /// Whether a deployment has to wait until the leader has looked at the rules: `apply` reads no cron lines.
+    /// Returns whether a deployment must wait for the leader to evaluate the environment's rules, since `apply` does
+    /// not evaluate cron expressions.
     pub(super) fn may_hold(&self, key: &WorkloadKey) -> bool {
         self.state.rules_of(key).is_some_and(EnvironmentRules::may_hold)
     }
 
-    /// Puts a deployment aside; one that waits already gives way to it.
+    /// Creates a held deployment, superseding any that is already held.
     pub(super) fn hold(&mut self, mut workload: Workload, begin: Begin) {
         let (id, release) = (begin.id, begin.release);
         self.drop_held(&mut workload, DeploymentPhase::Superseded, Reason::Superseded { by: release });
         self.mark_held(&workload.key, release, true);
-        // Its build goes on whatever else it waits for: it touches nothing.
+        // The build runs even while the deployment is held, because it changes no replica.
         let build = self.build_for(&workload.key, release, BuildId(id.0));
         let phase = if build.is_some() && !self.may_hold(&workload.key) { DeploymentPhase::Building } else { DeploymentPhase::Held };
         let row = Deployment { build, ..self.new_deployment(&workload, begin, phase) };
@@ -120,14 +121,14 @@ impl Step<'_> {
         }
     }
 
-    /// Ends the deployment of a workload that has not begun.
+    /// Ends the workload's held deployment, if any.
     pub(super) fn drop_held(&mut self, workload: &mut Workload, phase: DeploymentPhase, reason: Reason) -> bool {
         let Some(id) = workload.held.take() else { return false };
         self.end_deployment(id, phase, Some(reason));
         true
     }
 
-    /// From now on only its build keeps it from beginning.
+    /// Moves a held deployment to `Building`, where it waits only for its build.
     pub(super) fn wait_for_build(&mut self, held: &Deployment, approval: Option<Approval>) {
         let at = self.at;
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
@@ -137,7 +138,7 @@ impl Step<'_> {
         }
     }
 
-    /// Lets it begin.
+    /// Starts a held deployment.
     pub(super) fn let_in(&mut self, held: &Deployment, mut workload: Workload, approval: Option<Approval>) {
         let Some(release) = self.state.release(&held.key, held.release).cloned() else {
             self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
@@ -153,7 +154,7 @@ impl Step<'_> {
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
             row.approval = approval;
-            // Whoever lets it in has not asked for it.
+            // Keep the original requester, not the approver.
             row.asked_by = held.asked_by.clone();
             row.build = held.build;
             row.way.splice(0..0, held.way.iter().cloned());
@@ -161,7 +162,7 @@ impl Step<'_> {
         self.put_workload(workload);
     }
 
-    /// A step of a deployment that has not begun. False: it has, or is gone.
+    /// Applies a step to a held deployment. Returns `false` if the deployment has started or is gone.
     pub(super) fn held_step(&mut self, step: DeploymentStep) -> bool {
         let (DeploymentStep::Hold { id, .. }
         | DeploymentStep::Admit { id }

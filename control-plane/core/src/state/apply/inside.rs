@@ -1,4 +1,4 @@
-//! Who went into copies.
+//! Records an event when a user attaches to a replica.
 
 use super::*;
 
@@ -11,7 +11,7 @@ impl Step<'_> {
     }
 }
 
-/// What the event says: `admin ran `sh``.
+/// Formats the event's message, such as ``admin ran `sh` ``.
 pub fn entered(by: &str, what: &str) -> String {
     format!("{by} {what}")
 }

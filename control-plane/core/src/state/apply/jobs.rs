@@ -1,5 +1,7 @@
-//! Runs of jobs: asked for, begun, counted and ended. The leader decides ([`crate::jobs`]); each step is looked at
-//! again here, so that no instant of a schedule ever has two runs and no copy that is done runs again.
+//! Applies the steps of job runs.
+//!
+//! The leader decides the steps in [`crate::jobs`]. Each is validated again here, so that a scheduled time never gets
+//! two runs and a completed replica never runs again.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use optimus_common::spec::{Kind, PayloadRule, Runs, WorkloadSpec};
 use super::*;
 use crate::jobs::decided_by;
 
-/// Slots are numbered anew from here on; copies of the first runs have long gone.
+/// Slot numbers wrap around above this value. The allocations of the first runs are long gone by then.
 const INDEX_MAX: u32 = u32::MAX - COPIES_MAX;
 
 impl Step<'_> {
@@ -21,7 +23,7 @@ impl Step<'_> {
             Err(refusal) => return Applied::Refused(refusal),
         };
         if self.state.runs_of(&key).any(|run| run.id == id) {
-            return self.unchanged(); // proposed twice
+            return self.unchanged(); // Duplicate proposal.
         }
         let rules = spec.job_runs();
         if let Err(refusal) =
@@ -54,7 +56,7 @@ impl Step<'_> {
         if changed { self.done() } else { self.unchanged() }
     }
 
-    /// Nothing: the world has moved on since it was decided.
+    /// Applies one step. Returns `None` if the state has changed since the step was decided.
     fn run_step(&mut self, step: RunStep) -> Option<()> {
         match step {
             RunStep::Arm { key, release, decided, next } => {
@@ -69,7 +71,7 @@ impl Step<'_> {
                 let (workload, spec) = self.running_job(&key).ok()?;
                 let mut row = self.job_row(&key);
                 if due.at <= decided_by(&row, self.at) || row.armed_release != workload.release {
-                    return None; // an instant is decided once
+                    return None; // Each scheduled time is decided only once.
                 }
                 row.decided = row.decided.max(due.at);
                 row.next = next;
@@ -83,7 +85,7 @@ impl Step<'_> {
                 }
                 self.put_job(key.clone(), row);
                 match start {
-                    Ok(id) if self.state.runs_of(&key).any(|run| run.id == id) => {} // begun while a clock was ahead
+                    Ok(id) if self.state.runs_of(&key).any(|run| run.id == id) => {} // The run was started while a clock was ahead.
                     Ok(id) => self.new_run(&key, id, Trigger::Schedule, workload.release, Some(&due), BTreeMap::new(), None),
                     Err(why) => self.event(EventKind::RunSkipped, &key.to_string(), Happened::RunSkipped { due: due.local, why }, None),
                 }
@@ -107,7 +109,7 @@ impl Step<'_> {
                 }
                 run.phase = RunPhase::Active;
                 run.started_at = Some(self.at);
-                // What waited runs what is deployed now.
+                // A queued run uses the currently deployed release.
                 run.release = workload.release;
                 run.copies = workload.copies.max(1);
                 run.first_index = row.next_index;
@@ -148,7 +150,7 @@ impl Step<'_> {
         Some(())
     }
 
-    /// The slot of a copy of the run that has ended by itself, which is noted: it should no longer run.
+    /// Records that one of the run's allocations has exited on its own, and returns its slot.
     fn ended_copy(&mut self, run: &JobRun, alloc: AllocId, well: bool) -> Option<u32> {
         let row = self.state.allocs.get(&alloc)?;
         let fits = row.key == run.job && run.slots().contains(&row.index) && !run.done.contains(&row.index);
@@ -164,7 +166,7 @@ impl Step<'_> {
         self.state.run(key, number).filter(|r| !r.phase.is_final()).map(|r| JobRun::clone(r))
     }
 
-    /// The workload and its spec, if it is a job that is not stopped.
+    /// Returns the workload and its spec, if it is a job that is not stopped.
     fn running_job(&self, key: &WorkloadKey) -> Result<(Workload, Arc<WorkloadSpec>), Refusal> {
         let workload = self.changeable(key)?;
         let spec = self.state.release(key, workload.release).map(|r| r.spec.clone());
@@ -193,7 +195,7 @@ impl Step<'_> {
         self.state.jobs.insert(key, Arc::new(row));
     }
 
-    #[allow(clippy::too_many_arguments)] // each is a column of the row
+    #[allow(clippy::too_many_arguments)] // Each argument is a column of the row.
     fn new_run(
         &mut self,
         key: &WorkloadKey,
@@ -244,7 +246,7 @@ impl Step<'_> {
         run.ended_at = Some(self.at);
         run.payload = None;
         run.retry_at = None;
-        // What an earlier try failed of does not matter any more.
+        // A successful run drops the failure reason of earlier attempts.
         run.reason = if phase == RunPhase::Succeeded { None } else { reason.clone() };
         let (key, number) = (run.job.clone(), run.number);
         self.state.put_run(run);
@@ -256,10 +258,10 @@ impl Step<'_> {
         }
     }
 
-    /// Counts a copy that was placed in its run.
+    /// Counts a placement as an attempt of its run.
     pub(super) fn count_attempt(&mut self, key: &WorkloadKey, index: u32) {
         if !self.state.jobs.contains_key(key) {
-            return; // most workloads are none
+            return; // Most workloads are not jobs.
         }
         if let Some(run) = self.state.run_of_slot(key, index) {
             let mut run = JobRun::clone(run);
@@ -268,7 +270,7 @@ impl Step<'_> {
         }
     }
 
-    /// Drops all that is known of a job.
+    /// Drops a job's row and all of its runs.
     pub(super) fn forget_job(&mut self, key: &WorkloadKey) {
         self.state.jobs.remove(key);
         let numbers: Vec<u64> = self.state.runs_of(key).map(|r| r.number).collect();
@@ -278,7 +280,7 @@ impl Step<'_> {
     }
 }
 
-/// Whether a run is given what its job asks for, and no more than may be.
+/// Validates a run's parameters and payload against the job's rules and the size limits.
 pub fn check_input(rules: &Runs, params: &BTreeMap<String, String>, payload: Option<&[u8]>) -> Result<(), Refusal> {
     let refuse = |why: BadInput| Err(Refusal::RunInput(why));
     if let Some(missing) = rules.params.iter().find(|name| !params.contains_key(*name)) {

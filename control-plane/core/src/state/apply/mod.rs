@@ -1,4 +1,5 @@
-//! `apply`: the only way state changes. Total and deterministic; a refusal is an answer.
+//! Applies commands, which is the only way the state changes. `apply` is total and deterministic: a rejected command is
+//! an ordinary result.
 
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ use super::tables::*;
 use crate::scheduler;
 
 impl State {
-    /// Applies one committed proposal. Several may share an index (one batch, one log entry).
+    /// Applies one committed proposal. Proposals that are batched into one log entry share an index.
     pub fn apply(&mut self, index: u64, proposal: Proposal) -> Applied {
         let Proposal { at, request, command } = proposal;
         if let Some((id, digest)) = &request
@@ -69,18 +70,18 @@ impl State {
     }
 }
 
-/// One command being applied.
+/// Context for applying one command.
 struct Step<'a> {
     at: Timestamp,
     index: u64,
     state: &'a mut State,
-    /// Who is answerable for it, if a person is.
+    /// The principal responsible for the command, if any.
     actor: Option<String>,
 }
 
 impl Step<'_> {
     fn command(&mut self, command: Command) -> Applied {
-        // Proposers look first; this is for the one whose view was old.
+        // Proposers check the version first. This check catches a proposer with a stale view.
         let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
         if command.level() > cluster {
             return Applied::Refused(Refusal::NotYet { cluster, needed: command.level() });
@@ -192,11 +193,12 @@ impl Step<'_> {
         Applied::Unchanged { index: self.index }
     }
 
-    /// Whether every server understands this, and so keeps the same.
+    /// Returns whether every server supports `level`, and therefore stores the same data.
     fn all_know(&self, level: u32) -> bool {
         self.state.cluster.as_ref().is_some_and(|cluster| cluster.version >= level)
     }
 
+    /// Records an event and evicts the oldest events over the limit.
     fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<Happened>, reason: Option<Reason>) {
         let n = match self.state.events.get_max() {
             Some(((index, n), _)) if *index == self.index && !planted("event-index-reused") => n + 1,
@@ -215,7 +217,7 @@ impl Step<'_> {
     }
 }
 
-/// Drops the rows that `keep` refuses.
+/// Removes the rows for which `keep` returns `false`.
 fn retain<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, keep: impl Fn(&K, &V) -> bool) {
     let drop: Vec<K> = table.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
     for key in drop {

@@ -1,4 +1,4 @@
-//! Nodes and the tokens that admit them.
+//! Applies changes to nodes and join tokens.
 
 use optimus_common::TokenId;
 use optimus_common::join_token::Role;
@@ -12,7 +12,7 @@ impl Step<'_> {
         let at = self.at;
         retain(&mut self.state.tokens, |_, t| t.expires_at > at && t.uses_left > 0);
         if self.state.tokens.contains_key(&id) {
-            return self.unchanged(); // proposed twice; its uses may have been burnt since
+            return self.unchanged(); // Duplicate proposal. Some of the token's uses may have been consumed since.
         }
         if self.state.tokens.len() >= TOKENS_MAX {
             return too_many("join tokens", TOKENS_MAX as u64);
@@ -23,7 +23,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Takes one use of a token, or says why not.
+    /// Consumes one use of a token, or returns why it is not valid.
     pub(super) fn use_token(&mut self, token: TokenId, wanted: Role) -> Result<(), Refusal> {
         let at = self.at;
         let row = self.state.tokens.get_mut(&token).ok_or(Refusal::TokenUnknown)?;
@@ -40,7 +40,7 @@ impl Step<'_> {
 
     pub(super) fn admit(&mut self, token: TokenId, node: NodeId, name: String, key: Vec<u8>, expires: Timestamp) -> Applied {
         if self.state.nodes.get(&node).is_some_and(|known| known.key_fingerprint == key) {
-            return self.unchanged(); // proposed twice: it burns one use only
+            return self.unchanged(); // A duplicate proposal must not consume a second use.
         }
         let full = self.state.nodes.len() >= NODES_MAX;
         let room = if full { Err(Refusal::TooMany { what: "nodes".into(), limit: NODES_MAX as u64 }) } else { Ok(()) };
@@ -50,7 +50,7 @@ impl Step<'_> {
             return Applied::Refused(refusal);
         }
         let facts = NodeFacts { name: name.clone(), ..NodeFacts::default() };
-        // The least its answer can have held; the agent tells what it is.
+        // The join response contained at least this CA. The agent reports the actual one later.
         let ca = self.state.cluster.as_ref().map_or(0, |c| c.trusted().0);
         let row = Node {
             id: node,
@@ -129,7 +129,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// The row is what a node is known by, so without it nobody lets the node in.
+    /// Removes a node. Nodes are authenticated against their row, so this also revokes its access.
     pub(super) fn remove_node(&mut self, node: NodeId) -> Applied {
         self.rerouted_on(node);
         let Some(row) = self.state.remove_node(node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };

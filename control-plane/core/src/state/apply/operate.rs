@@ -1,4 +1,4 @@
-//! What operators set of nodes, and the moves that follow from it.
+//! Applies node maintenance commands: labels, pools, cordons, drains and rebalancing.
 
 use super::*;
 use crate::ahead::known;
@@ -39,7 +39,7 @@ impl Step<'_> {
                 Happened::DrainCancelled
             }
             NodeChange::Drain { deadline, keep_daemons } => {
-                // Asked again, it goes on with the new deadline.
+                // A repeated request continues the drain with the new deadline.
                 let was_cordoned = row.drain.as_ref().map_or(row.cordoned, |d| d.was_cordoned);
                 let started_at = row.drain.as_ref().filter(|d| d.done_at.is_none()).map_or(self.at, |d| d.started_at);
                 new.drain = Some(Drain { started_at, deadline, keep_daemons, was_cordoned, done_at: None });
@@ -73,7 +73,7 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Copies that were to leave the node and still run may stay.
+    /// Clears the migration mark of the node's allocations that should still run.
     fn unflag(&mut self, node: NodeId) {
         let flagged: Vec<_> = self.state.allocs_on(node).filter(|a| a.migrate && a.run).map(|a| a.id).collect();
         for id in flagged {
@@ -103,7 +103,8 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Within the budget of the interval, which begins with its first move.
+    /// Marks allocations for migration, within the budget of the current interval. An interval starts with its first
+    /// move.
     pub(super) fn flag_for_balance(&mut self, moves: Vec<AllocId>) -> Applied {
         let mut row = self.state.rebalance.unwrap_or_default();
         let begins = self.at >= known(row.since, self.at) + row.every;
@@ -114,7 +115,7 @@ impl Step<'_> {
         let left = row.moves.saturating_sub(row.moved) as usize;
         let mut moved = 0;
         for id in moves.into_iter().take(left) {
-            // Bound to its node by a release that came meanwhile, it could only be started again there.
+            // A newer release may have bound the allocation to its node with a volume, so it could only restart there.
             let release = self.state.allocs.get(&id).and_then(|a| self.state.release(&a.key, a.release));
             let free = release.is_some_and(|r| r.spec.placement.volumes.is_empty());
             moved += u32::from(free && self.migrate(id));

@@ -1,4 +1,4 @@
-//! Quotas, pools and volumes.
+//! Applies changes to quotas, pools and volumes.
 
 use optimus_common::Name;
 

@@ -1,4 +1,5 @@
-//! The reconciler's batch. Looked at again, step by step: the world may have moved on since it was made.
+//! Applies the reconciler's plan. Each step is validated again, because the state may have changed since the plan was
+//! made.
 
 use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::spec::Kind;
@@ -12,7 +13,7 @@ impl Step<'_> {
         let Plan { place, stop, forget, deployments, remove, adopt, drain, migrate } = plan;
         let mut changed = false;
         for id in migrate {
-            // A drain that was called off meanwhile moves nothing.
+            // Skip the migration if the drain has been cancelled.
             let drains = |alloc: &Arc<Alloc>| self.state.nodes.get(&alloc.node).is_some_and(|n| n.is_draining());
             changed |= self.state.allocs.get(&id).is_some_and(drains) && self.migrate(id);
         }
@@ -59,9 +60,9 @@ impl Step<'_> {
         }
         let Placement { alloc, key, index, release, node, ports } = placement;
         if !self.wants_copy(&key, index, release, node) || self.state.allocs.contains_key(&alloc) {
-            return false; // the world moved on since the plan was made, or the plan was proposed twice
+            return false; // The state has changed since the plan was made, or the plan was proposed twice.
         }
-        // One copy of a release in a slot; those on nodes that do not answer may be replaced.
+        // A slot holds one allocation per release. Those on unreachable nodes may be replaced.
         let answers = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         if !planted("plan-unchecked")
             && self.state.allocs_in(&key, index).any(|a| a.run && !a.is_leaving() && a.release == release && answers(&a.node))
@@ -69,7 +70,7 @@ impl Step<'_> {
             return false;
         }
         let Some(spec) = self.state.release(&key, release).map(|r| r.spec.clone()) else { return false };
-        // One that came back since the plan was made may run its copy again.
+        // A node that has returned since the plan was made may be running its allocation again.
         if spec.placement.exclusive && self.state.allocs_in(&key, index).any(|a| !a.has_ended() && answers(&a.node)) {
             return false;
         }
@@ -77,7 +78,7 @@ impl Step<'_> {
             return false;
         }
         if spec.placement.exclusive {
-            // Those on silent nodes have ended, and must not start again when their nodes are back.
+            // The allocations on unreachable nodes have been fenced, and must not restart when their nodes return.
             let left: Vec<AllocId> = self.state.allocs_in(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
             for id in left {
                 self.stop_alloc(id, Reason::Replaced { release });
@@ -113,7 +114,7 @@ impl Step<'_> {
         self.event(EventKind::CopyPlaced, &subject, Happened::CopyPlaced { release, node: name }, None);
     }
 
-    /// The row of the deployment names it from now on, so that no other is ever placed for it.
+    /// Places a release command and records it in the deployment's row, so that no second one is ever placed.
     fn place_release_step(&mut self, placement: Placement) -> bool {
         let Placement { alloc, key, release, node, .. } = placement;
         let Some(workload) = self.state.workloads.get(&key).filter(|w| !w.stopped && w.release == release).cloned() else { return false };
@@ -133,14 +134,14 @@ impl Step<'_> {
         true
     }
 
-    /// Whether a copy of the release in this slot, on this node, is (still) wished for.
+    /// Returns whether a replica of the release is still desired in this slot and on this node.
     fn wants_copy(&self, key: &WorkloadKey, index: u32, release: u64, node: NodeId) -> bool {
         let Some(workload) = self.state.workloads.get(key).filter(|w| !w.stopped) else { return false };
         match self.state.release(key, release).map(|r| r.spec.kind) {
             Some(Kind::Service) => self.is_wanted(workload, index, release),
             Some(Kind::Daemon) => {
                 let is_before = || self.keeps_before(workload).is_some_and(|d| d.from_release == Some(release));
-                // One copy on a node, of whatever release: the old one ends first.
+                // A node runs one replica of a daemon, so the old one must end first.
                 let is_free = || !self.state.allocs_on(node).any(|a| a.key == *key && !a.has_ended());
                 (workload.release == release || is_before()) && is_free()
             }
@@ -152,7 +153,7 @@ impl Step<'_> {
         }
     }
 
-    /// A copy of the release that should run, or of the one before it while that is kept.
+    /// Returns whether a service's slot should hold this release: the target, or the previous release while it is kept.
     fn is_wanted(&self, workload: &Workload, index: u32, release: u64) -> bool {
         let before = self.keeps_before(workload);
         (workload.release == release && index < workload.copies)
@@ -160,18 +161,18 @@ impl Step<'_> {
                 .is_some_and(|d| d.from_release == Some(release) && index < d.from_copies.unwrap_or(workload.copies).max(workload.copies))
     }
 
-    /// The newest deployment, if copies of the release before it may still be placed.
+    /// Returns the newest deployment if replicas of its previous release may still be placed.
     pub(super) fn keeps_before(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
         newest.filter(|d| crate::reconciler::keeps_before(workload, d))
     }
 
-    /// Marks a copy to be replaced elsewhere.
+    /// Marks an allocation for replacement on another node.
     pub(super) fn migrate(&mut self, id: AllocId) -> bool {
         self.flag(id, |a| !std::mem::replace(&mut a.migrate, true))
     }
 
-    /// Changes a copy that should run; `change` says whether it did.
+    /// Modifies an allocation that should run. `change` returns whether it changed anything.
     fn flag(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc) -> bool) -> bool {
         if !self.state.allocs.get(&id).is_some_and(|row| row.run) {
             return false;
@@ -181,7 +182,7 @@ impl Step<'_> {
         changed
     }
 
-    /// A copy goes on running under another release.
+    /// Switches a running allocation to another release in place.
     fn adopt(&mut self, id: AllocId, release: u64) -> bool {
         let Some(alloc) = self.state.allocs.get(&id).filter(|a| a.run && a.release != release).cloned() else { return false };
         let (Some(old), Some(new)) = (self.state.release(&alloc.key, alloc.release), self.state.release(&alloc.key, release)) else {
@@ -220,7 +221,7 @@ impl Step<'_> {
         true
     }
 
-    /// A copy gave up on its node. Another may be placed, but not for ever at once.
+    /// Records that an allocation failed for good on its node, so that replacements back off.
     fn could_not_run(&mut self, row: &Alloc) {
         let port_taken = matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { .. }));
         let slot = (row.key.clone(), row.index);
@@ -237,8 +238,8 @@ impl Step<'_> {
         self.state.failures.insert(slot, failures);
     }
 
-    /// Ends a removal, once no node that answers holds a copy. A node that comes back later finds none of them in
-    /// its desired set and stops them.
+    /// Completes a workload's removal once no reachable node has one of its allocations. A node that returns later does
+    /// not find them in its desired set and stops them.
     fn forget_workload(&mut self, key: &WorkloadKey) -> bool {
         let answers = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         let gone = self.state.workloads.get(key).is_some_and(|w| w.removing)
@@ -269,7 +270,7 @@ impl Step<'_> {
         true
     }
 
-    /// Drops what is remembered of the failures in slots from `first` on.
+    /// Drops the failure records of all slots from `first` on.
     pub(super) fn forget_failures(&mut self, key: &WorkloadKey, first: u32) {
         let slots = (key.clone(), first)..=(key.clone(), u32::MAX);
         let slots: Vec<_> = self.state.failures.range(slots).map(|(slot, _)| slot.clone()).collect();
@@ -279,8 +280,8 @@ impl Step<'_> {
     }
 }
 
-/// As given, unless the order of a hash map is planted.
-#[allow(clippy::disallowed_types)] // what is planted is just that
+/// Returns the placements unchanged, unless the injected bug `hash-order-in-apply` reorders them.
+#[allow(clippy::disallowed_types)] // The injected bug is exactly this use of `HashMap`.
 fn planted_order(place: Vec<Placement>) -> Vec<Placement> {
     if !planted("hash-order-in-apply") {
         return place;

@@ -1,4 +1,4 @@
-//! What agents report, and the events that follow from it.
+//! Applies agents' status reports and emits the resulting events.
 
 use super::*;
 use crate::ahead::known;
@@ -10,7 +10,7 @@ impl Step<'_> {
             changed |= self.status(node, status);
         }
         for id in gone {
-            // The agent has no trace of it: for us it has stopped, whatever was last seen.
+            // The agent has no record of the allocation, so treat it as stopped regardless of its last status.
             let Some(alloc) = self.state.allocs.get(&id).filter(|a| a.node == node && !a.run && !a.phase().is_terminal()) else { continue };
             let seq = alloc.status.as_ref().map_or(0, |s| s.seq);
             let mut status = alloc.status.as_ref().map_or_else(|| AllocStatus::unknown(id), |s| AllocStatus::clone(s));
@@ -23,7 +23,7 @@ impl Step<'_> {
         if changed { self.done() } else { self.unchanged() }
     }
 
-    /// Notes a copy of which a restored cluster knows nothing, for whoever lets it go on.
+    /// Records an allocation that a restored cluster does not know, for the operator who resumes the cluster.
     fn stranger(&mut self, node: NodeId, status: &AllocStatus) -> bool {
         let Some(rest) = self.state.cluster.as_mut().and_then(|cluster| cluster.rest.as_mut()) else { return false };
         let known = (node, status.id);
@@ -53,7 +53,7 @@ impl Step<'_> {
         if new.ready
             && let Some(known) = self.state.failures.remove(&slot)
         {
-            // A copy of the release before says nothing of the one that is tried beside it.
+            // A ready replica of the previous release does not clear the failures of the new one.
             let wanted = self.state.workloads.get(&slot.0).is_none_or(|w| w.release == release);
             if let Some(left) = known.without(release).filter(|_| !wanted) {
                 self.state.failures.insert(slot, left);
@@ -66,7 +66,7 @@ impl Step<'_> {
         true
     }
 
-    /// Every copy avoids it for a while; the next one takes another port, so it may start at once.
+    /// Blocks a port on a node for a while. The next allocation uses another port, so it can start immediately.
     fn block_port(&mut self, node: NodeId, port: u16) {
         let (at, Some(node)) = (self.at, self.state.nodes.get_mut(&node)) else { return };
         let node = Arc::make_mut(node);
@@ -77,7 +77,7 @@ impl Step<'_> {
     fn status_events(&mut self, subject: &str, old: Option<&AllocStatus>, new: &AllocStatus) {
         let was = old.map_or(Phase::Pending, |o| o.phase);
         let was_ready = old.is_some_and(|o| o.ready);
-        // One that cleans up has ended for good, and is told of when that is done.
+        // An allocation in its `after_stop` hook has ended for good. Its event is emitted when the hook finishes.
         let over = new.phase == Phase::Stopped || matches!(new.reason, Some(Reason::AfterStopRuns { .. }));
         if new.last_exit.is_some() && new.last_exit != old.and_then(|o| o.last_exit.clone()) && !over {
             let reason = new.reason.as_ref().map(|r| match r {
@@ -104,7 +104,7 @@ impl Step<'_> {
             match new.phase {
                 Phase::Stopped => self.event(EventKind::CopyStopped, subject, Happened::CopyStopped, None),
                 Phase::Failed => self.event(EventKind::CopyFailed, subject, Happened::CopyFailed, new.reason.clone()),
-                // A start that never came to a process has no exit to tell of.
+                // A start that failed before creating a process has no exit to report.
                 Phase::Backoff if new.last_exit == old.and_then(|o| o.last_exit.clone()) => {
                     self.event(EventKind::CopyExited, subject, Happened::CopyWaits, new.reason.clone());
                 }
@@ -114,7 +114,7 @@ impl Step<'_> {
     }
 }
 
-/// Since when a copy that is ready has been, by the clock of the log: agents' clocks may be wrong.
+/// Returns since when an allocation has been ready. Uses the Raft log's clock, because agents' clocks may be wrong.
 fn ready_since(old: Option<&AllocStatus>, new: &AllocStatus, at: Timestamp) -> Timestamp {
     let same_run = |old: &&AllocStatus| old.ready && old.restarts == new.restarts && old.started_at == new.started_at;
     old.filter(same_run).and_then(|old| old.ready_since).unwrap_or(at)

@@ -1,4 +1,4 @@
-//! Secrets, as far as they can be seen here: sealed.
+//! Applies changes to secrets. This module only sees encrypted values.
 
 use super::*;
 use crate::state::secrets::SEALED_MAX;
@@ -28,21 +28,21 @@ impl Step<'_> {
         self.done()
     }
 
-    /// Takes the key that something of `at` was sealed with, if there is none yet.
+    /// Stores the data key for scope `at` if it has none. Fails if the scope uses a different key.
     pub(super) fn take_vault(&mut self, at: &VaultKey, vault: Vault) -> Result<(), Applied> {
-        // One that another root key has overtaken could never be opened. Servers of before do not look.
+        // A data key encrypted with a replaced root key could never be decrypted. Older servers do not check this.
         let present = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
         let opens = present.is_none_or(|present| *present == vault.root_key) || !self.all_know(4);
         match self.state.vaults.get(at) {
             Some(known) if known.id == vault.id => {}
             None if opens => drop(self.state.vaults.insert(at.clone(), Arc::new(Vault { root_key: vec![], ..vault }))),
-            // Or somebody else was quicker, or it is gone.
+            // Another proposal set the key first, or its root key is gone.
             _ => return Err(Applied::Refused(Refusal::OtherVault(at.clone()))),
         }
         Ok(())
     }
 
-    /// Drops versions that no release kept was deployed with, but for the newest few.
+    /// Drops the versions that no stored release uses, except for the newest few.
     fn forget_versions(&self, key: &SecretKey, row: &mut Secret) {
         let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
@@ -55,7 +55,8 @@ impl Step<'_> {
         });
     }
 
-    /// Releases that were deployed before there was such a secret: none of their copies has begun.
+    /// Pins the new version in releases that were deployed before the secret existed. None of their replicas has
+    /// started.
     fn give_to_those_who_wait(&mut self, key: &SecretKey, version: u64) {
         let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));

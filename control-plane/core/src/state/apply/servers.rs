@@ -1,16 +1,16 @@
-//! The servers of the control plane and the version they share.
+//! Applies changes to server membership and to the cluster version.
 
 use optimus_common::TokenId;
 use optimus_common::join_token::Role;
 
 use super::*;
 
-/// The founder's id: it is known before there is a log to take one from. A server that goes on alone after a recovery
-/// has left its id in `next_server`.
+/// ID of the first server, which is needed before there is a log to derive one from. After a recovery, the sole
+/// server's ID is in `next_server` instead.
 const FOUNDER: u64 = 1;
 
 impl Step<'_> {
-    /// A retry with the same key changes nothing and burns no second use.
+    /// Admits a server. A retry with the same key changes nothing and consumes no second token use.
     pub(super) fn admit_server(&mut self, token: Option<TokenId>, server: ServerFacts, key_fingerprint: Vec<u8>) -> Applied {
         if self.state.servers.values().any(|s| s.key_fingerprint == key_fingerprint) {
             return self.unchanged();
@@ -28,7 +28,7 @@ impl Step<'_> {
             self.event(EventKind::TokenRefused, &format!("server/{}", server.name), what, None);
             return Applied::Refused(refusal);
         }
-        // From the log index, so that ids of a state restored from a backup are new as well.
+        // The ID comes from the log index, so IDs stay unique after a restore from a backup.
         let id = if token.is_none() { self.state.next_server.max(FOUNDER) } else { self.index.max(self.state.next_server) };
         self.state.next_server = id + 1;
         let ServerFacts { name, address, api, version, level } = server;

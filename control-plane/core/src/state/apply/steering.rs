@@ -1,4 +1,4 @@
-//! What people ask of a deployment.
+//! Applies user actions on deployments: approve, promote, pause, resume, abort, retry and roll back.
 
 use optimus_common::DeploymentId;
 use optimus_common::spec::Strategy;
@@ -14,7 +14,7 @@ impl Step<'_> {
             Err(refusal) => return Applied::Refused(refusal),
         };
         match (&act, self.state.held_deployment(&workload).cloned()) {
-            // Who has the admin token alone has nobody to ask.
+            // Users cannot approve their own deployments. The admin token can, because there may be nobody else.
             (Steering::Approve { .. }, Some(held)) if held.asked_by == self.actor && self.is_a_user() => {
                 return Applied::Refused(Refusal::CannotSteer { key, why: Unfit::OwnApproval });
             }
@@ -28,7 +28,7 @@ impl Step<'_> {
                 }
                 return self.done();
             }
-            // What was asked for last is meant.
+            // An abort applies to the most recent request, which is the held deployment.
             (Steering::Abort, Some(_)) => {
                 self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::CalledOff { why });
                 self.put_workload(Workload { updated_at: self.at, revision: self.index, ..workload });
@@ -92,7 +92,7 @@ impl Step<'_> {
         let at = self.at;
         let Some(row) = self.state.deployments.get_mut(&id) else { return };
         let row = Arc::make_mut(row);
-        // Deadlines begin anew, and what bakes bakes as long as it still had to.
+        // On resume, the deadline restarts and the remaining bake time is preserved.
         if let (Some(before), None) = (&row.paused, &pause) {
             let stood = at.since(before.since);
             row.progress_at = at;
@@ -104,7 +104,7 @@ impl Step<'_> {
         self.event(EventKind::DeploymentPaused, &subject, what, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
     }
 
-    /// All canaries are well, now.
+    /// Checks that the deployment can be promoted, which requires all canaries to be ready now.
     fn may_promote(&self, deployment: &Deployment) -> Result<(), Unfit> {
         use DeploymentPhase::*;
         let wanted = match (deployment.strategy, self.state.workloads.get(&deployment.key)) {
@@ -130,7 +130,7 @@ impl Step<'_> {
             Some(before) => self.roll_back(deployment, workload, before, reason),
             None => {
                 self.end_deployment(deployment.id, DeploymentPhase::Cancelled, Some(reason));
-                // Of a first release nothing ran before; of a number of copies the release stays.
+                // Aborting a first release stops the workload. Aborting a scale keeps the release running.
                 if workload.stable.is_none() {
                     self.put_workload(Workload { stopped: true, updated_at: self.at, revision: self.index, ..workload });
                 }
@@ -138,7 +138,7 @@ impl Step<'_> {
         }
     }
 
-    /// The newest other release that was deployed with success and is still kept.
+    /// Returns the newest different release that was deployed successfully and is still stored.
     fn release_before(&self, workload: &Workload) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
         let good = |d: &&Arc<Deployment>| d.phase == DeploymentPhase::Succeeded && d.release != workload.release;
@@ -160,12 +160,12 @@ impl Step<'_> {
         }
         let from = self.to_go_back_to(&workload);
         let from_copies = self.copies_to_go_back_to(&workload);
-        // Going back to what never was let in is no way around that.
+        // Rolling back to a release that was never admitted must not bypass the environment's gates.
         if row.held || retry && self.may_hold(&key) {
             self.hold(workload, Begin { id, release, from, from_copies, trigger });
             return self.done();
         }
-        // A number that came with a release on its way goes with it.
+        // A replica count that came with an unfinished release is reverted with it.
         workload.copies = row.spec.copies.filter(|_| retry).unwrap_or(from_copies);
         self.start_deployment(&mut workload, Begin { id, release, from, from_copies, trigger });
         self.put_workload(workload);

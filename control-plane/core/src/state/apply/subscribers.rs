@@ -1,11 +1,11 @@
-//! Subscribers of events.
+//! Applies the acknowledgements of event subscribers.
 
 use super::*;
 use crate::ahead::known;
 use crate::state::{SUBSCRIBER_KEPT_FOR, SUBSCRIBERS_MAX, Subscriber};
 
 impl Step<'_> {
-    /// Never backwards: an acknowledgement may come late.
+    /// Advances a subscriber's position. It never moves backward, because acknowledgements may arrive late.
     pub(super) fn ack_events(&mut self, subscriber: String, seq: u64) -> Applied {
         let at = self.at;
         let subscribers = &mut self.state.subscribers;

@@ -1,4 +1,4 @@
-//! How something was before a command and after it, for the audit log. Values of secrets are nowhere near.
+//! Captures an object before and after a command, for the audit log. Secret values are never included.
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::{KeyId, Name, NodeId, SessionId, TokenId, UserName};
@@ -9,20 +9,20 @@ use crate::state::audit::cut;
 use crate::state::told::{Named, Told, ToldKey, ToldProvider, ToldWorkload};
 use crate::state::{EnvironmentKey, QuotaKey, SecretKey, VaultKey, VolumeKey, Webhook, WebhookChange};
 
-/// What a command is about.
+/// The object that a command changes.
 pub(super) enum About {
     Workloads(Vec<WorkloadKey>),
     Secret(SecretKey),
     Quota(QuotaKey),
     Node(NodeId),
     User(UserName),
-    /// One role of somebody: they may have thousands.
+    /// A single role binding, because a principal may have thousands.
     Binding(Binding),
     Role(Name),
     Key(KeyId),
     Session(SessionId),
     Provider(Name),
-    /// Whom tokens of copies say they are from.
+    /// The issuer of workload identity tokens.
     Issuer,
     Environment(EnvironmentKey),
     Pool(Name),
@@ -31,15 +31,15 @@ pub(super) enum About {
     Webhook(Name),
     JoinToken(TokenId),
     Server(u64),
-    /// What opens the backups of an environment, or all of them.
+    /// An environment's backup key, or the recovery key for all environments.
     BackupKey(Option<VaultKey>),
 }
 
-/// Workloads told of one by one.
+/// Maximum number of workloads listed in an entry.
 const TOLD_MAX: usize = 5;
-/// Roles of a user that are told.
+/// Maximum number of a user's roles listed in an entry.
 const ROLES_MAX: usize = 50;
-/// Longest text that is told of the rules of an environment, which have dozens.
+/// Maximum length of each text in an environment's rules, which may contain dozens.
 const RULE_TEXT_MAX: usize = 100;
 
 pub(super) fn about(command: &Command) -> Option<About> {
@@ -84,11 +84,11 @@ pub(super) fn about(command: &Command) -> Option<About> {
     })
 }
 
-/// Whom or what a command is about, where the request names it in its body and not in its path.
+/// Returns the subject of a command whose request names it in the body rather than in the path.
 pub(super) fn named(command: &Command) -> Option<Named> {
     Some(match command {
         Command::If { then, .. } => return named(then),
-        // One that waits for an approval has changed nothing yet that could be told.
+        // A deployment that awaits approval has changed nothing that a snapshot would show.
         Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. } => {
             Named::Workloads(items.iter().map(|item| item.key.clone()).take(TOLD_MAX).collect())
         }
@@ -197,7 +197,7 @@ fn webhook(row: &Webhook) -> Told {
     Told::Webhook { host, form, filter, address_set_at: sealed.created_at }
 }
 
-/// Rules with their texts cut short.
+/// Returns the rules with their texts truncated.
 fn rules(rules: &EnvironmentRules) -> EnvironmentRules {
     let mut rules = rules.clone();
     let windows = rules.windows.iter_mut().flat_map(|window| [Some(&mut window.cron), Some(&mut window.timezone), window.why.as_mut()]);

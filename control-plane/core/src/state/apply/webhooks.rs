@@ -1,4 +1,5 @@
-//! Other programs that are told of what happens. None of this makes an event: that would be told on without end.
+//! Applies changes to webhooks. These emit no events, because delivering such an event would cause another one, without
+//! end.
 
 use super::*;
 use crate::state::audit::cut;

@@ -1,4 +1,4 @@
-//! What users ask of workloads: deploy, restart, scale, stop, remove.
+//! Applies user commands on workloads: deploy, restart, scale, resize, stop and remove.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ impl Step<'_> {
         if let Some(refused) = self.too_many_builds(&items) {
             return refused;
         }
-        // All or none: look at every item before the first change.
+        // The deploy is atomic, so validate every item before the first change.
         for item in &items {
             if item.spec.copies.unwrap_or(0) > COPIES_MAX {
                 return too_many("copies", u64::from(COPIES_MAX));
@@ -64,7 +64,8 @@ impl Step<'_> {
         Applied::Deployed { index: self.index, deployments, unchanged }
     }
 
-    /// A circle of `after` that these would close, also through what other files brought.
+    /// Returns a cycle of `after` dependencies that these specs would create, including through workloads that are
+    /// already deployed.
     pub(super) fn circle(&self, specs: &[(&WorkloadKey, &WorkloadSpec)]) -> Option<Vec<String>> {
         specs.iter().filter(|(_, spec)| !spec.update.after.is_empty()).find_map(|(of, _)| {
             let after = |name: &Name| {
@@ -88,7 +89,7 @@ impl Step<'_> {
         }
     }
 
-    /// Deploys releases of another environment, and notes where they came from.
+    /// Deploys releases from another environment and records their origin.
     pub(super) fn promote_releases(&mut self, items: Vec<DeployItem>, origins: &BTreeMap<Name, Origin>, revision: u64) -> Applied {
         let keys: Vec<WorkloadKey> = items.iter().map(|item| item.key.clone()).collect();
         let answer = self.deploy_if(items, revision);
@@ -103,7 +104,7 @@ impl Step<'_> {
         answer
     }
 
-    /// False: it already was so.
+    /// Deploys one workload. Returns `false` if nothing changed.
     pub(super) fn deploy_one(&mut self, item: &DeployItem) -> bool {
         self.know_environment(&item.key);
         let known = self.state.workloads.get(&item.key).cloned();
@@ -126,12 +127,12 @@ impl Step<'_> {
             }
         }
         if item.spec.backup.is_some() {
-            // From here on its schedule is looked at.
+            // Create the row so that the backup schedule is evaluated.
             let new = || Arc::new(BackupRow { born: self.index, ..BackupRow::default() });
             self.state.backups.entry(item.key.clone()).or_insert_with(new);
         }
         let number = known.as_ref().map_or(1, |w| w.newest + 1);
-        // The same again is another try: its copies start afresh. So they do with other versions of secrets.
+        // Deploying the same spec again is a retry and restarts the replicas. So do changed secret versions.
         let current = known.as_ref().and_then(|w| self.state.release(&item.key, w.release));
         let again = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
         let fresh = current.is_some_and(|r| again(r) || r.starts_otherwise(&item.spec, &secrets));
@@ -147,7 +148,7 @@ impl Step<'_> {
                 newest: number,
                 stable: None,
                 copies,
-                stopped: holds, // nothing of it runs yet
+                stopped: holds, // Nothing runs yet.
                 removing: false,
                 created_at: self.at,
                 updated_at: self.at,
@@ -170,8 +171,8 @@ impl Step<'_> {
         true
     }
 
-    /// The same spec once more, with the secrets as they are now. Unless `anew`, copies that need not start afresh for these
-    /// run on.
+    /// Creates a release with the same spec and the current secret versions. Unless `force_restart` is set, replicas
+    /// restart only if the changed secrets require it.
     pub(super) fn restart(&mut self, key: WorkloadKey, deployment: DeploymentId, anew: bool) -> Applied {
         let mut workload = match self.changeable(&key) {
             Ok(workload) => workload,
@@ -205,8 +206,8 @@ impl Step<'_> {
         self.done()
     }
 
-    /// The release that should run has not got past its canary, its switch or its release command. Whatever starts its copies anew
-    /// is no way around these: it is deployed once more.
+    /// Returns whether the target release has not yet passed its canary, blue-green switch or release command.
+    /// Restarting its replicas must not bypass these, so it counts as a new deploy.
     fn is_on_trial(&self, workload: &Workload) -> bool {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
         let tried = |d: &&Arc<Deployment>| d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry");
@@ -236,10 +237,11 @@ impl Step<'_> {
         }
         self.event(EventKind::WorkloadScaled, &key.to_string(), Happened::Scaled { from: workload.copies, to: copies }, None);
         workload.copies = copies;
-        // One that failed and was left as it was does not go on by this: what there is more of is of the release before.
+        // Scaling does not resume a failed deployment that was left in place. Additional replicas use the previous
+        // release.
         let left = self.keeps_before(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
         if let Some(known) = self.running_deployment(&workload).or(left) {
-            // The deployment under way simply has another number to reach, and the release before it as well.
+            // The existing deployment gets the new count, for both the new and the previous release.
             if let Some(row) = self.state.deployments.get_mut(&known.id) {
                 let row = Arc::make_mut(row);
                 row.from_copies = row.from_copies.map(|_| copies);
@@ -247,7 +249,7 @@ impl Step<'_> {
             workload.updated_at = self.at;
             workload.revision = self.index;
         } else {
-            // Nothing to go back to: a scale that does not fit stays as a wish with its reason.
+            // A scale has no rollback. If it does not fit, the replicas stay pending with a reason.
             let (release, from_copies) = (workload.release, workload.copies);
             let trigger = if self.is_on_trial(&workload) { "deploy" } else { "scale" };
             self.start_deployment(&mut workload, Begin { id: deployment, release, from: None, from_copies, trigger });
@@ -309,7 +311,7 @@ impl Step<'_> {
         if workload.stopped && !held {
             return self.unchanged();
         }
-        // What is on trial is called off as by an abort: started again later, it is the release before.
+        // An unproven release is aborted, so a later start uses the previous release.
         let tried = self.running_deployment(&workload).filter(|_| self.is_on_trial(&workload));
         if let Some(Deployment { from_release: Some(before), from_copies, .. }) = tried.as_deref() {
             workload.release = *before;
@@ -317,7 +319,7 @@ impl Step<'_> {
         }
         self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));
         workload.stopped = true;
-        // What would be due while it is stopped is not missed.
+        // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {
             let row = Arc::make_mut(row);
             (row.armed_release, row.next) = (0, None);
@@ -348,7 +350,7 @@ impl Step<'_> {
         self.state.release(key, workload.release).map(|r| r.spec.kind)
     }
 
-    /// The workload, unless it is unknown or on its way out.
+    /// Returns the workload, unless it does not exist or is being removed.
     pub(super) fn changeable(&self, key: &WorkloadKey) -> Result<Workload, Refusal> {
         match self.state.workloads.get(key) {
             None => Err(Refusal::NoSuchWorkload(key.clone())),
@@ -366,7 +368,8 @@ impl Step<'_> {
         self.state.insert_workload(workload);
     }
 
-    /// Of several deployments in a row, none of which was through, the number before the first counts.
+    /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the
+    /// first of them applies.
     pub(super) fn copies_to_go_back_to(&self, workload: &Workload) -> u32 {
         self.running_deployment(workload).and_then(|d| d.from_copies).unwrap_or(workload.copies)
     }
