@@ -1,7 +1,7 @@
-//! Artifacts: directories as one file each, named by what is in it.
+//! Artifacts: content-addressed archives of a directory.
 //!
-//! The file is a zstd-compressed tar of a source directory or of what a build made of one; `optimus-host` packs and
-//! unpacks it. Servers hold the files, agents fetch them; the replicated state knows only the names, sizes and holders.
+//! An artifact is a zstd-compressed tar of a source directory or of build output. `optimus-host` packs and unpacks it.
+//! Servers store the files and agents fetch them. The replicated state records only their digests, sizes and holders.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,16 +10,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::units::Bytes;
 
-/// Largest file of an artifact.
+/// Maximum compressed size of an artifact.
 pub const ARTIFACT_MAX: Bytes = Bytes::mib(2048);
-/// What a source directory may hold in all. Larger things belong into a volume or an image.
+/// Maximum total size of a source directory. Larger data belongs in a volume or an image.
 pub const SOURCE_MAX: Bytes = Bytes::mib(1024);
 pub const SOURCE_FILES_MAX: usize = 100_000;
-/// What a build may leave. Dependencies are many small files.
+/// Maximum total size of build output. The file limit is high because dependencies consist of many small files.
 pub const BUILT_MAX: Bytes = Bytes::mib(8192);
 pub const BUILT_FILES_MAX: usize = 1_000_000;
 
-/// Of an agent, on a stream of its own. The answer is an [`ArtifactHead`], then the file from `offset` on to the stream's end.
+/// An agent's request for an artifact, sent on a dedicated stream. The response is an [`ArtifactHead`], followed by the
+/// file from `offset` to its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactRequest {
     pub digest: Digest,
@@ -28,13 +29,13 @@ pub struct ArtifactRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactHead {
-    /// Of the whole file.
+    /// Size of the whole file.
     pub size: Bytes,
-    /// A build made it, on a node: links in it may lead to that node's programs.
+    /// Whether the artifact is build output, whose links may point to programs on the node.
     pub built: bool,
 }
 
-/// SHA-256 of an artifact's file. In text: 64 hex digits.
+/// The SHA-256 digest of an artifact, as 64 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
 pub struct Digest(pub [u8; 32]);
@@ -44,7 +45,7 @@ pub struct Digest(pub [u8; 32]);
 pub struct BadDigest(String);
 
 impl Digest {
-    /// The first twelve digits, for people; never for look-ups.
+    /// Returns the first twelve digits, for display only. Never use them for lookups.
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()
     }

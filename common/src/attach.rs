@@ -1,9 +1,10 @@
-//! Going into a running copy from outside: a command in it, one of its ports, its files, a signal.
+//! The attach protocol, for exec, port forwarding, file copying and signals in a running replica.
 //!
-//! All of it is one mechanism. The server opens a stream to the agent and sends [`Attach`](crate::protocol::Attach) with an
-//! [`Ask`]; then [`Piece`](crate::protocol::Piece)s go both ways, each on a [`channel`], until the agent sends an [`End`].
-//! Between client and server the same pieces are binary WebSocket messages: a byte for the channel, then the bytes. Who
-//! leaves before the end ends what was asked for.
+//! All of these use one mechanism. The server opens a stream to the agent and sends an
+//! [`Attach`](crate::protocol::Attach) with an [`AttachRequest`]. Both sides then exchange
+//! [`StreamChunk`](crate::protocol::StreamChunk)s, each tagged with a [`channel`], until the agent sends an
+//! [`AttachExit`]. Between client and server, each chunk is a binary WebSocket message: one channel byte followed by
+//! the data. Disconnecting early cancels the operation.
 
 use std::collections::BTreeMap;
 
@@ -11,79 +12,79 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Name;
 
-/// What pieces are for.
+/// Channel numbers for stream chunks.
 pub mod channel {
-    /// To the copy: a command's input, what a port is sent, an archive. An empty piece ends it.
+    /// To the replica: a command's stdin, data for a port, or an archive. An empty chunk signals EOF.
     pub const INPUT: u8 = 0;
-    /// From the copy: a command's output, what a port answers, an archive. An empty piece ends it.
+    /// From the replica: a command's stdout, data from a port, or an archive. An empty chunk signals EOF.
     pub const OUTPUT: u8 = 1;
-    /// From the copy: what a command writes to stderr, where it has no terminal.
+    /// From the replica: a command's stderr, if it has no terminal.
     pub const ERRORS: u8 = 2;
-    /// From the copy, the last piece: an [`End`](super::End) as JSON.
+    /// From the replica: the final chunk, an [`AttachExit`](super::AttachExit) as JSON.
     pub const END: u8 = 3;
-    /// To the copy: the new [`Size`](super::Size) of the terminal, as JSON.
+    /// To the replica: the new [`TerminalSize`](super::TerminalSize), as JSON.
     pub const RESIZE: u8 = 4;
-    /// To the copy: the name of a signal for the command.
+    /// To the replica: the name of a signal to send to the command.
     pub const SIGNAL: u8 = 5;
 }
 
-/// Most bytes of one piece. Longer input is sent in several.
+/// Maximum size of a chunk in bytes. Longer input is split.
 pub const PIECE_MAX: usize = 64 << 10;
-/// Most bytes of a command with its arguments.
+/// Maximum size of a command and its arguments, in bytes.
 pub const COMMAND_MAX: usize = 24 << 10;
-/// Most arguments of a command.
+/// Maximum number of arguments to a command.
 pub const ARGS_MAX: usize = 256;
 
-/// What is asked of a copy.
+/// An operation to perform in a running replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ask {
-    /// Run a command in it: as its user, with its limits, environment, files and directory.
+    /// Runs a command with the replica's user, limits, environment, files and working directory.
     Exec {
         argv: Vec<String>,
-        /// With a terminal of this size.
+        /// The pseudo-terminal to allocate, if any.
         #[serde(default)]
         terminal: Option<Terminal>,
     },
-    /// Connect to a port it listens on.
+    /// Connects to a port that the replica listens on.
     Forward { port: u16 },
     /// Send the file or directory at `path` as a tar archive.
     Download { path: String },
     /// Unpack a tar archive into the directory `path`.
     Upload { path: String },
-    /// Send its main process a signal.
+    /// Sends a signal to the replica's main process.
     Signal { signal: Signal },
-    /// Tell the last answers of its health checks, as JSON. Nobody needs to be inside for it.
+    /// Returns recent health check results as JSON. This does not enter the replica.
     Checks,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terminal {
     pub size: Size,
-    /// `TERM`
+    /// The value of `TERM`.
     pub name: String,
 }
 
-/// Of a terminal, in characters.
+/// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
     pub columns: u16,
     pub rows: u16,
 }
 
-/// How it ended.
+/// The result of an attach operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
-    /// The command left with this status; 0 for all else that went well.
+    /// The command's exit code. Other operations report 0 on success.
     Code(i32),
     /// The command was killed by this signal.
     Signal(i32),
-    /// It could not be done, or not to its end; a sentence for people.
+    /// The operation failed or was interrupted. Holds a human-readable message.
     Error(String),
 }
 
-/// Signals that may be sent to a copy. How it is stopped for good is not among them: that is `optimus stop`.
+/// A signal that can be sent to a replica. To stop a replica permanently, use `optimus stop`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Signal {
@@ -112,7 +113,7 @@ impl Signal {
     pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
-    /// Of Linux on every architecture we run on.
+    /// Returns the Linux signal number, which is the same on all supported architectures.
     pub fn number(self) -> i32 {
         Self::ALL[self as usize].2
     }
@@ -120,7 +121,7 @@ impl Signal {
 
 impl std::str::FromStr for Signal {
     type Err = String;
-    /// `HUP`, `SIGHUP`, `hup` or `1`.
+    /// Accepts forms such as `HUP`, `SIGHUP`, `hup` and `1`.
     fn from_str(text: &str) -> Result<Self, String> {
         let upper = text.to_ascii_uppercase();
         let name = upper.strip_prefix("SIG").unwrap_or(&upper);
@@ -132,7 +133,7 @@ impl std::str::FromStr for Signal {
     }
 }
 
-/// Named commands of a spec, which run inside its copies when somebody asks for them.
+/// A spec's named commands, which users can run inside its replicas on demand.
 pub type Actions = BTreeMap<Name, crate::spec::Run>;
 
 #[cfg(test)]

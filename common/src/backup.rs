@@ -1,9 +1,9 @@
-//! What servers ask of agents about backups, and agents of the process that reads and writes them.
+//! Backup messages from servers to agents, and between an agent and its backup worker process.
 //!
-//! A server sends an [`Order`], which names volumes; the agent knows where they are and gives its worker a [`Job`]. The
-//! worker reads one [`Job`] as a line of JSON from its standard input, and writes a [`Line`] of JSON for each thing
-//! there is to say; the last one is [`Line::Done`] or [`Line::Failed`]. Both ends are the same build, so nothing here needs
-//! to be read by another version. Secrets are in the job and nowhere else.
+//! A server sends a [`BackupRequest`] that names volumes. The agent resolves their paths and gives its worker a
+//! [`WorkerJob`]. The worker reads the job as one line of JSON on stdin and writes one line of JSON per
+//! [`BackupEvent`], ending with [`BackupEvent::Done`] or [`BackupEvent::Failed`]. The agent and the worker are the same
+//! build, so their messages need no version compatibility. Secrets are passed only in the job.
 
 pub mod directory;
 pub mod place;
@@ -18,37 +18,38 @@ use crate::spec::Io;
 use crate::time::{Span, Timestamp};
 use crate::units::Millicores;
 
-/// Most files named in a failure.
+/// Maximum number of files listed in a failure.
 pub const PROBLEMS_MAX: usize = 20;
-/// Most entries of a directory that are listed.
+/// Maximum number of entries in a directory listing.
 pub const ENTRIES_MAX: usize = 5000;
 
-/// The hidden verb of the `optimus` binary that is the worker.
+/// The hidden `optimus` subcommand that runs the backup worker.
 pub const WORKER: &str = "backup-worker";
 
-/// What a server asks of an agent.
+/// A server's request to an agent to perform a backup operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Order {
-    /// An agent that knows the id tells how that work is going, and begins nothing.
+    /// Makes the request idempotent: an agent that knows this ID reports the operation's progress instead of starting
+    /// it again.
     pub id: RunId,
-    /// Number of the run, for names of what it leaves.
+    /// The run number, used to name what the operation creates.
     pub number: u64,
     pub workload: WorkloadKey,
-    /// A [`place`] for repositories; unset: the agent's own directory.
+    /// The repository's [`destination`]. If unset, the agent's default directory is used.
     #[serde(default)]
     pub to: Option<String>,
-    /// The way there, where it is no directory of the node.
+    /// The means of access, if the destination is not a local directory.
     #[serde(default)]
     pub way: Option<Way>,
-    /// Where the workload's log of changes is kept: like `to`, of its policy as it is now.
+    /// The destination of the workload's WAL under its current policy, in the same format as `to`.
     #[serde(default)]
     pub log_to: Option<String>,
-    /// Nothing has been backed up there yet.
+    /// Whether this is the first backup to the destination.
     #[serde(default)]
     pub first: bool,
     #[serde(serialize_with = "crate::secret::sent")]
     pub password: SecretValue,
-    /// Passwords of before, newest first: a repository takes the new one when it is next opened.
+    /// Previous passwords, newest first. A repository switches to the current password when it is next opened.
     #[serde(default)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub former: Vec<SecretValue>,
@@ -56,69 +57,71 @@ pub struct Order {
     pub recovery: Option<RecoveryAccess>,
     #[serde(default)]
     pub share: Share,
-    /// Runs of the workload that count as failed or called off. A snapshot that one of them has made all the same is removed.
+    /// The workload's runs that were recorded as failed or cancelled. Any snapshot that one of them still created is
+    /// removed.
     #[serde(default)]
     pub lost: Vec<RunId>,
-    /// Nobody wants it any more: an agent that works on it stops, and leaves what was there.
+    /// Whether the operation was cancelled. An agent that is working on it stops and leaves the existing data in place.
     #[serde(default)]
     pub called_off: bool,
     pub task: Errand,
 }
 
-/// What work on backups may take at most. Unset: what there is.
+/// Resource limits for backup operations. An unset field means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Bytes a second that are sent to a repository over a network.
+    /// Upload rate to a remote repository, in bytes per second.
     #[serde(default)]
     pub rate: Option<u64>,
-    /// Of the node. Restores take what there is: somebody waits for them, or wants to know how long they take.
+    /// CPU limit on the node. Restores are exempt, because a user is waiting for them or measuring how long they take.
     #[serde(default)]
     pub cpu: Option<Millicores>,
-    /// Of the disk with the volumes; otherwise as `cpu`.
+    /// I/O limits on the disk that holds the volumes. Restores are exempt, as for `cpu`.
     #[serde(default)]
     pub io: Io,
 }
 
-/// How a node gets to a repository that is not in a directory of its own.
+/// The means by which a node accesses a repository that is not in one of its local directories.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Way {
-    /// With this key of the bucket.
+    /// Directly, with this S3 access key.
     Key {
         #[serde(serialize_with = "crate::secret::sent")]
         id: SecretValue,
         #[serde(serialize_with = "crate::secret::sent")]
         secret: SecretValue,
     },
-    /// Through the servers, to the node that has it.
+    /// Relayed through the servers to the node that hosts the repository.
     Servers,
-    /// The node itself is the one that keeps it for others.
+    /// Locally, because this node hosts the repository for other nodes.
     Here,
 }
 
+/// The operation in a [`BackupRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Errand {
     Backup {
         volumes: Vec<Name>,
-        /// Of the node, by their whole paths.
+        /// Absolute paths of host directories.
         #[serde(default)]
         directories: Vec<String>,
-        /// Run inside a copy before and after; empty: nothing.
+        /// Hook commands to run in a replica before and after the backup. Empty means no hook.
         #[serde(default)]
         pre: Vec<String>,
         #[serde(default)]
         post: Vec<String>,
-        /// The copies of the workload stand still while the last changes are read, at most so long.
+        /// If set, the workload's replicas are frozen for at most this long while the final changes are read.
         #[serde(default)]
         freeze: Option<Span>,
-        /// The log of the database is kept from here on, so that a restore can go on from this backup.
+        /// Archive the database's WAL from this backup onwards, for point-in-time recovery.
         #[serde(default)]
         continuous: bool,
-        /// Instead of volumes: what this command prints in a copy.
+        /// Back up the output of this command, run in a replica, instead of volumes.
         #[serde(default)]
         dump: Vec<String>,
-        /// As of [`Backup`].
+        /// See [`BackupParams::tolerate`].
         #[serde(default)]
         tolerate: Vec<String>,
         #[serde(default)]
@@ -131,25 +134,25 @@ pub enum Errand {
     Restore {
         snapshot: String,
         paths: Vec<String>,
-        /// What was backed up.
+        /// The volumes in the backup.
         #[serde(default)]
         volumes: Vec<Name>,
         #[serde(default)]
         directories: Vec<String>,
-        /// They take on what they held; the workload must not run.
+        /// Replace the data in the existing volumes. The workload must be stopped.
         in_place: bool,
         dry_run: bool,
-        /// Go on by the log of the database, to this moment.
+        /// Replay the database's WAL up to this time.
         #[serde(default)]
         until: Option<Timestamp>,
-        /// Instead of volumes: a command in a copy takes it.
+        /// Feed the backup to a command in a replica instead of restoring volumes.
         #[serde(default)]
         load: Option<Load>,
-        /// Beside, in this environment of the project; unset: the workload's own.
+        /// The environment in which to create the new volumes, if not in place. Defaults to the workload's own.
         #[serde(default)]
         into: Option<Name>,
     },
-    /// Puts back what was there before a restore in place; the workload must not run.
+    /// Reverts an in-place restore. The workload must be stopped.
     Undo {
         restore: RunId,
         #[serde(default)]
@@ -161,90 +164,91 @@ pub enum Errand {
     Forget {
         snapshots: Vec<String>,
         hold: Span,
-        /// The oldest backup that stays in that place: what the log of the database there had before it goes as well.
+        /// Time of the oldest backup that remains at the destination. Older WAL there is removed too.
         #[serde(default)]
         oldest: Option<Timestamp>,
-        /// No backup of anybody is to stay there.
+        /// Whether the repository will be left without backups of any workload.
         #[serde(default)]
         last: bool,
     },
     Usage,
-    /// Copies snapshots to another place.
+    /// Copies snapshots to another destination.
     Copy {
         snapshots: Vec<String>,
         to: String,
         #[serde(default)]
         way: Option<Way>,
-        /// Nothing has been copied there yet.
+        /// Whether this is the first copy to the destination.
         first: bool,
     },
-    /// Sees to the log of a database: brings it to the places of its backups, and says whether all changes are in it.
+    /// Ships a database's WAL to its backup destinations, and reports whether all changes are archived.
     Log {
         volumes: Vec<Name>,
         places: Vec<LogPlace>,
     },
     Drill(Drill),
-    /// Sends what is at a path, as [`Line::Piece`]s of an archive.
+    /// Streams an archive of `path` as [`BackupEvent::Piece`] events.
     Fetch {
         snapshot: String,
         path: String,
     },
 }
 
-/// Where a log of changes goes, beside the backups it continues.
+/// A destination for a database's WAL, which is stored next to the backups that it continues.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LogPlace {
-    /// As in the policy.
+    /// The destination, as written in the policy.
     pub to: String,
     #[serde(default)]
     pub way: Option<Way>,
-    /// The oldest backup there that it continues.
+    /// Time of the oldest backup at the destination that the WAL continues.
     pub from: Timestamp,
 }
 
-/// Commands of a workload that print all its data and take it back.
+/// A workload's commands for dumping all of its data to stdout and loading it again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Load {
     pub dump: Vec<String>,
     pub load: Vec<String>,
 }
 
-/// Restores a backup where nothing else is, looks at it, and removes it again.
+/// Parameters of a restore drill, which restores a backup to an isolated location, checks it and removes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Drill {
     pub snapshot: String,
-    /// A database also goes on by its log, to this moment.
+    /// For a database, also replay the WAL up to this time.
     #[serde(default)]
     pub until: Option<Timestamp>,
-    /// Run on what was restored, as a copy of the workload is; empty: nothing.
+    /// A command to run on the restored data, in the same way as a replica of the workload. Empty means no check.
     #[serde(default)]
     pub check: Vec<String>,
-    /// Longest time it may take.
+    /// The timeout.
     pub within: Span,
 }
 
+/// The input of the backup worker: one task on one repository.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Job {
     pub repository: Repository,
     pub task: Task,
 }
 
-/// Where a repository is and what opens it.
+/// The location and credentials of a repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Repository {
     pub site: Site,
     #[serde(serialize_with = "crate::secret::sent")]
     pub password: SecretValue,
-    /// Passwords it may still have.
+    /// Previous passwords that the repository may still use.
     #[serde(default)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub former: Vec<SecretValue>,
-    /// Opens it for whoever holds the recovery key. Added where it is missing.
+    /// Gives the holder of the recovery key access. It is added to the repository if missing.
     #[serde(default)]
     pub recovery: Option<RecoveryAccess>,
     #[serde(default)]
     pub share: Share,
-    /// As of [`Order`].
+    /// See [`BackupRequest::lost`].
     #[serde(default)]
     pub lost: Vec<RunId>,
 }
@@ -259,16 +263,16 @@ impl Repository {
     }
 }
 
-/// What holds the files of one repository.
+/// The storage location of a repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Site {
-    /// Of this host.
+    /// A directory on this host.
     Directory(PathBuf),
-    /// Of this host, which keeps it for others: what is removed stays for a while.
+    /// A directory in which this host stores backups for other nodes. Deleted files are retained for a while.
     Kept(PathBuf),
     S3(S3Site),
-    /// Of another node, by way of a socket in this directory.
+    /// Another node, reached through a socket in the directory `socket`.
     Node {
         name: String,
         socket: PathBuf,
@@ -280,7 +284,7 @@ pub struct S3Site {
     pub endpoint: String,
     pub region: String,
     pub bucket: String,
-    /// With the slash at its end.
+    /// The key prefix, including the trailing slash.
     pub prefix: String,
     #[serde(serialize_with = "crate::secret::sent")]
     pub key_id: SecretValue,
@@ -288,7 +292,7 @@ pub struct S3Site {
     pub secret: SecretValue,
 }
 
-/// What the recovery key comes to by scrypt: enough to let its holder in, not enough to know it.
+/// The scrypt hash of the recovery key. It is enough to grant the key's holder access, but does not reveal the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryAccess {
     /// Base64, 64 bytes.
@@ -298,32 +302,33 @@ pub struct RecoveryAccess {
     pub derived: SecretValue,
 }
 
+/// The task in a [`WorkerJob`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
     Backup(Backup),
-    /// All snapshots.
+    /// Lists all snapshots.
     Snapshots,
-    /// What is in a directory of a snapshot.
+    /// Lists a directory in a snapshot.
     List {
         snapshot: String,
         path: String,
     },
     Restore(Restore),
-    /// Whether everything is there that the snapshots need; with a part, also whether that part of the data is as it was
-    /// written.
+    /// Checks that all data referenced by the snapshots exists. If `part` is set, also reads and verifies that subset
+    /// of the data.
     Check {
         part: Option<Part>,
     },
-    /// Removes snapshots, and in time the data that only they needed.
+    /// Removes snapshots, and eventually the data that only they referenced.
     Forget {
         snapshots: Vec<String>,
-        /// Data nobody needs is kept for so long all the same.
+        /// How long to retain unreferenced data.
         hold: Span,
-        /// A log of changes that is kept with them, and the oldest backup that needs it.
+        /// The name of a WAL archive stored with the snapshots, and the time of the oldest backup that needs it.
         #[serde(default)]
         log: Option<(String, Timestamp)>,
-        /// None is to stay: the data of the last one goes, too.
+        /// Whether no snapshot will remain. If so, the last one's data is removed too.
         #[serde(default)]
         last: bool,
     },
@@ -332,177 +337,184 @@ pub enum Task {
     Take(Taking),
 }
 
-/// Files of a log that nobody has handed over.
+/// Parameters for collecting WAL files that have not been handed to the agent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Taking {
-    /// Where a copy in a container has put some down. They are removed there.
+    /// The directory in which a containerized replica leaves WAL files. Collected files are removed from it.
     #[serde(default)]
     pub inbox: Option<PathBuf>,
-    /// With the data of a server of PostgreSQL: what it has kept for itself so far. It stays there.
+    /// Volumes with PostgreSQL data. The WAL that the server has not yet archived is copied and left in place.
     #[serde(default)]
     pub volumes: Vec<PathBuf>,
-    /// Directory of the log.
+    /// The WAL archive directory.
     pub log: PathBuf,
-    /// Number of the database, for files that do not say it.
+    /// The database's system identifier, for files that do not contain it.
     pub system: u64,
-    /// All that came to the log before this is elsewhere, and goes here.
+    /// Files archived before this time are stored elsewhere and are removed from this archive.
     #[serde(default)]
     pub clear_before: Option<Timestamp>,
 }
 
-/// Work on the log of a workload that goes on until the standard input of the worker ends.
+/// A continuous WAL task that runs until the worker's stdin is closed.
 ///
-/// It says a line of JSON when something could be lost, an [`Unsaved`], and null when that is over.
+/// The worker writes an [`UnarchivedChanges`] as a line of JSON when changes are at risk, and `null` once they are
+/// safe.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Following {
-    /// Keeps what changes in SQLite databases.
+    /// Archives the changes in SQLite databases.
     Sqlite(Watching),
-    /// Keeps what a server of PostgreSQL has not handed over.
+    /// Archives the WAL that a PostgreSQL server has not yet handed over.
     Postgres(Watching),
-    /// Brings the log to another place as it grows. Also says null once all is there for the first time.
+    /// Ships the WAL archive to another destination as it grows. Also writes `null` when it first catches up.
     Log(Shipping),
 }
 
-/// Databases whose changes are kept in a log.
+/// Parameters for continuously archiving the changes of databases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watching {
-    /// Directory of the log.
+    /// The WAL archive directory.
     pub log: PathBuf,
-    /// Volumes, wherever in them databases are.
+    /// The volumes to search for databases.
     pub volumes: Vec<Source>,
-    /// As of [`Taking`].
+    /// See [`CollectWalParams::inbox`].
     #[serde(default)]
     pub inbox: Option<PathBuf>,
 }
 
-/// A log of changes, to be brought to where a repository is.
+/// Parameters for shipping a WAL archive to a repository's location.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Shipping {
-    /// Its directory.
+    /// The local WAL archive directory.
     pub log: PathBuf,
-    /// What it is called there: as its workload.
+    /// The archive's name at the destination, which is the name of its workload.
     pub name: String,
     pub site: Site,
-    /// The oldest backup there that it continues.
+    /// Time of the oldest backup at the destination that the WAL continues.
     pub from: Timestamp,
-    /// Bytes a second, at most.
+    /// Maximum rate in bytes per second.
     #[serde(default)]
     pub rate: Option<u64>,
 }
 
-/// Snapshots for another repository.
+/// Parameters for copying snapshots to another repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Copying {
     pub snapshots: Vec<String>,
     pub to: Repository,
     pub may_create: bool,
-    /// As of [`Backup`]. What the log of its databases holds since the newest backup goes along.
+    /// See [`BackupParams::workload`]. The workload's WAL since its newest backup is copied too.
     #[serde(default)]
     pub workload: String,
 }
 
-/// The `number`th of `of` parts, from 0.
+/// Subset `number` of a repository's data, out of `of` subsets and counting from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub number: u32,
     pub of: u32,
 }
 
+/// Parameters for creating a snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Backup {
-    /// Made once: a snapshot that has this id is the answer.
+    /// An idempotency key. If a snapshot with this ID exists, it is returned instead of creating another.
     #[serde(default)]
     pub id: String,
-    /// Whose data it is, `shop/prod/db`: the snapshot's tag.
+    /// The workload that owns the data, such as `shop/prod/db`. Stored as the snapshot's tag.
     pub workload: String,
     /// The snapshot's host.
     pub host: String,
     pub sources: Vec<Source>,
-    /// Make the repository if there is none. Not once there was one: a disk that is not mounted looks the same.
+    /// Create the repository if it is missing. This must be false once it has existed, because an unmounted disk looks
+    /// the same.
     #[serde(default)]
     pub may_create: bool,
-    /// Control groups that are frozen while the last pass reads.
+    /// The cgroups to freeze during the final pass.
     #[serde(default)]
     pub freeze: Option<Freeze>,
-    /// Directory of the log that continues it: from now on what comes there is kept.
+    /// The WAL archive directory that continues this backup. Files that arrive there from now on are retained.
     #[serde(default)]
     pub wal: Option<PathBuf>,
-    /// Paths in the snapshot, below which files that cannot be read may be missing.
+    /// Snapshot paths under which unreadable files may be skipped.
     #[serde(default)]
     pub tolerate: Vec<String>,
-    /// Files that are not wanted, and directories of which nothing is but themselves.
+    /// Files to exclude. An excluded directory is stored empty.
     #[serde(default)]
     pub exclude: Vec<String>,
 }
 
-/// A directory, and the name it has at the top of the snapshot.
+/// A directory to back up, and its top-level name in the snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub name: String,
     pub path: PathBuf,
 }
 
+/// Parameters for freezing a workload during a backup's final pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
     pub switches: Vec<FreezeSwitch>,
-    /// After so long they are thawed, and the backup has failed.
+    /// After this time, the cgroups are thawed and the backup fails.
     pub at_most: Span,
-    /// Where the worker asks who is to stand still by then: it reads for hours before, and copies come and go. It makes an empty file
-    /// there; the agent's answer takes its place, with switches or the reason why there are none.
+    /// A path through which the worker requests the current set of cgroups, since replicas come and go during hours of
+    /// reading. The worker creates an empty file, and the agent replaces it with the switches or the reason why there
+    /// are none.
     #[serde(default)]
     pub now: Option<PathBuf>,
 }
 
-/// The file of a control group that stops and starts it; or one that lifts a limit of the worker while others stand still.
+/// A cgroup control file that freezes and thaws the group, or that lifts one of the worker's limits during the freeze.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreezeSwitch {
     pub file: PathBuf,
     pub frozen: String,
     pub thawed: String,
-    /// The file that tells the state, and what it holds once all of the group stands still. Empty: nothing is waited for.
+    /// The file that reports the state. It contains `reached` once the whole group is frozen. If empty, the worker does
+    /// not wait.
     pub state: PathBuf,
     pub reached: String,
 }
 
+/// Parameters for restoring a snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
     pub snapshot: String,
-    /// What to restore, as paths in the snapshot; empty: all of it.
+    /// The snapshot paths to restore. If empty, everything is restored.
     #[serde(default)]
     pub paths: Vec<String>,
-    /// The directory that takes the snapshot's top. Made if missing, and refused if there is anything in it.
+    /// The directory to restore into. It is created if missing and must be empty.
     pub target: PathBuf,
-    /// Only say what it would be.
+    /// Report what would be restored without writing anything.
     #[serde(default)]
     pub dry_run: bool,
     #[serde(default)]
     pub replay: Option<Replay>,
-    /// All of it is on the disk before this is done. For what goes again soon that would only hold up others.
+    /// Sync all data to disk before finishing. For temporary data this would only slow down other I/O.
     #[serde(default)]
     pub durable: bool,
 }
 
-/// How a restored database goes on from its backup.
+/// Parameters for replaying the WAL on top of a restored database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Replay {
-    /// Directory of the log. It takes what is read from elsewhere.
+    /// The local WAL archive directory. Files fetched from a remote archive are stored here.
     pub wal: PathBuf,
     pub until: Timestamp,
-    /// What the log is called beside the repository, if that is another place.
+    /// The archive's name at the repository's location, if that is remote.
     #[serde(default)]
     pub far: Option<String>,
-    /// The database that is restored goes on with the log in this directory.
+    /// Whether the restored database will continue to archive into this directory.
     #[serde(default)]
     pub goes_on: bool,
 }
 
-/// One thing the worker says.
+/// A progress update or final result from the backup worker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
     Progress(Progress),
-    /// Of an archive that was asked for. No worker says this, only the agent.
+    /// A chunk of a requested archive. Only the agent sends this, never the worker.
     Piece(#[serde(with = "serde_bytes")] Vec<u8>),
     Done(Answer),
     Failed(Failure),
@@ -512,11 +524,12 @@ pub enum Line {
 pub struct Progress {
     pub files: u64,
     pub bytes: u64,
-    /// Where it is known.
+    /// The total size, if known.
     #[serde(default)]
     pub total_bytes: Option<u64>,
 }
 
+/// The result of a successful backup operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
@@ -542,66 +555,67 @@ pub enum Answer {
         usage: Usage,
     },
     Drilled(Drilled),
-    /// Files of a log that were not there yet.
+    /// The number of WAL files that were newly shipped.
     Shipped {
         files: u64,
     },
-    /// The agent says it of a log.
+    /// The state of a WAL archive. Only the agent sends this.
     Logged {
         unsaved: Option<Unsaved>,
-        /// It has no gap since then. Only backups made later are continued to the present; unset: all are.
+        /// The WAL has no gaps since this time, so only later backups can be replayed to the present. If unset, all
+        /// can.
         #[serde(default)]
         begins: Option<Timestamp>,
     },
 }
 
-/// Changes of a database that are on its own disk only.
+/// Database changes that exist only on the database's own disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsaved {
-    /// None from before this is lost with the disk.
+    /// Changes before this time would survive the loss of the disk.
     pub since: Timestamp,
-    /// For people.
+    /// A human-readable reason.
     pub why: String,
 }
 
-/// A snapshot that has a copy.
+/// A snapshot that was copied to another repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     pub of: String,
-    /// Its id where it was copied to.
+    /// The snapshot's ID in the target repository.
     pub snapshot: String,
 }
 
-/// A backup that was restored to see whether it can be.
+/// The result of a restore drill.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drilled {
     pub restored: Restored,
-    /// A command of the workload looked at it as well.
+    /// Whether the workload's check command also verified the data.
     pub checked: bool,
 }
 
-/// A new snapshot.
+/// A summary of a newly created snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     pub snapshot: String,
-    /// The moment the data is of.
+    /// The point in time of the data.
     pub at: Timestamp,
     pub files: u64,
     pub bytes: u64,
-    /// What was new, and what it took after compression.
+    /// The size of the new data. `stored_bytes` is its size after compression.
     pub added_bytes: u64,
     pub stored_bytes: u64,
     pub took: Span,
-    /// How long the workload stood still.
+    /// How long the workload was frozen.
     #[serde(default)]
     pub frozen: Option<Span>,
-    /// Files that could not be read, and may be missing.
+    /// The number of unreadable files that were allowed to be skipped.
     #[serde(default)]
     pub missed: u64,
-    /// What else there is to say.
+    /// An additional human-readable note.
     #[serde(default)]
     pub note: String,
-    /// Of the repository, with it.
+    /// The repository's usage, including this snapshot.
     #[serde(default)]
     pub usage: Option<Usage>,
 }
@@ -619,7 +633,7 @@ pub struct Snapshot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Entry {
     pub name: String,
-    /// `file`, `dir`, `symlink` and so on.
+    /// The entry type, such as `file`, `dir` or `symlink`.
     #[serde(rename = "type")]
     pub kind: String,
     pub size: u64,
@@ -627,35 +641,36 @@ pub struct Entry {
     pub modified_at: Option<Timestamp>,
 }
 
+/// The result of a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     pub files: u64,
     pub bytes: u64,
     pub took: Span,
-    /// Where it is, for people. The agent says it.
+    /// A human-readable location of the restored data, set by the agent.
     #[serde(default)]
     pub place: String,
-    /// How far the log of the database takes it.
+    /// The point that WAL replay reached.
     #[serde(default)]
     pub reached: Option<Reached>,
 }
 
-/// The moment a database comes to when it goes on from its backup by its log.
+/// The point that a database reaches when its WAL is replayed on top of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Reached {
-    /// The last change that is in it. Unset: none since the backup.
+    /// The time of the last replayed change. Unset if there is none after the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Timestamp>,
-    /// The first one that is left out. Unset: the log ends there.
+    /// The time of the first change that is not replayed. Unset if the WAL ends first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Timestamp>,
-    /// Files of the log that it takes. In a preview 0.
+    /// The number of WAL files replayed. Always 0 in a preview.
     #[serde(default)]
     pub files: u64,
-    /// A file of the log that is not there, so that it ends before.
+    /// A missing WAL file that ends the replay early.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
-    /// What the database may have written since then it has not handed over yet: it is not counted here, and a restore takes it.
+    /// Changes since this time may not be archived yet. They are not counted here, but a restore includes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<Timestamp>,
 }
@@ -683,20 +698,20 @@ pub struct Usage {
     /// Size of the repository.
     pub stored_bytes: u64,
     pub snapshots: u64,
-    /// Of all snapshots together, each as large as it is when restored.
+    /// The sum of the restored sizes of all snapshots.
     pub restored_bytes: u64,
-    /// What is different of that, before it is compressed.
+    /// The size of the data after deduplication and before compression.
     #[serde(default)]
     pub unique_bytes: u64,
 }
 
-/// Why there is nothing to show for it.
+/// The error from a failed backup operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     pub kind: FailureKind,
     pub message: String,
-    /// The files it is about, at most [`PROBLEMS_MAX`] of them.
+    /// The affected files, at most [`PROBLEMS_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
 }
@@ -704,19 +719,19 @@ pub struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
-    /// Not everything could be read, or restored.
+    /// Some data could not be read or restored.
     Incomplete,
-    /// Somebody else works on the repository.
+    /// Another process has locked the repository.
     Locked,
     WrongKey,
     NoRepository,
     NoSuchSnapshot,
-    /// The repository lacks something, or holds what was not written to it.
+    /// The repository has missing or corrupt data.
     Damaged,
     Cancelled,
-    /// The disk, or whatever the repository is on.
+    /// The disk or other storage backend failed.
     Storage,
-    /// The job cannot be done as it was asked for.
+    /// The job is invalid as requested.
     Refused,
 }
 

@@ -1,20 +1,21 @@
-//! A circuit breaker: who fails again and again is left alone for a while, and asked once before it is trusted again.
+//! A circuit breaker. After repeated failures it blocks requests for a while, then allows one probe before closing
+//! again.
 //!
 //! ```text
-//!   closed ── FAILURES in a row ──► open ── its pause is over ──► half-open ── one probe: answered ──► closed
-//!                                    ▲                                │
-//!                                    └────────── failed: longer ──────┘
+//!   closed ── FAILURE_THRESHOLD in a row ──► open ── pause elapsed ──► half-open ── probe succeeds ──► closed
+//!                                             ▲                            │
+//!                                             └─ probe fails: pause × 2 ───┘
 //! ```
-//! Pure: time comes in as an argument, monotonic since any start.
+//! The breaker reads no clock. Callers pass a monotonic time with any origin.
 
 use std::time::Duration;
 
-/// Failures in a row that open it.
+/// The number of consecutive failures that open the breaker.
 pub const FAILURES: u32 = 5;
-/// The first pause; each failed probe doubles it, up to the longest.
+/// The initial pause. Each failed probe doubles it, up to [`PAUSE_MAX`].
 pub const PAUSE: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A probe that never says what came of it counts as lost after this.
+/// A probe whose result is not recorded within this time is considered lost.
 pub const PROBE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +31,7 @@ enum Phase {
     HalfOpen { since: Duration },
 }
 
-/// How it stands, for people.
+/// The externally visible state of a breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stand {
     Closed,
@@ -48,7 +49,7 @@ impl Stand {
     }
 }
 
-/// It is open: ask again after so long.
+/// The breaker rejected the request. Retry after this duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wait(pub Duration);
 
@@ -59,7 +60,8 @@ impl Default for Breaker {
 }
 
 impl Breaker {
-    /// Whether to ask now. Each `Ok` is followed by [`Breaker::tell`], or [`Breaker::give_up`].
+    /// Checks whether a request may be sent now. After an `Ok`, the caller must call [`Breaker::record`] or
+    /// [`Breaker::abandon`].
     pub fn ask(&mut self, now: Duration) -> Result<(), Wait> {
         match self.phase {
             Phase::Closed { .. } => return Ok(()),
@@ -71,7 +73,7 @@ impl Breaker {
         Ok(())
     }
 
-    /// What came of asking.
+    /// Records whether a request succeeded.
     pub fn tell(&mut self, answered: bool, now: Duration) {
         self.phase = match (&self.phase, answered) {
             (_, true) => {
@@ -84,12 +86,12 @@ impl Breaker {
                 self.pause = (self.pause * 2).min(PAUSE_MAX);
                 Phase::Open { until: now + self.pause }
             }
-            // One that was asked before it opened.
+            // The request was sent before the breaker opened.
             (Phase::Open { until }, false) => Phase::Open { until: *until },
         };
     }
 
-    /// Who asked does not wait for the answer: the next one may ask in his place.
+    /// Abandons a request without a result, so that the next caller can send the probe.
     pub fn give_up(&mut self, now: Duration) {
         if let Phase::HalfOpen { .. } = self.phase {
             self.phase = Phase::Open { until: now };
@@ -104,7 +106,7 @@ impl Breaker {
         }
     }
 
-    /// Nothing is known against it.
+    /// Returns whether the breaker is closed and has no recorded failures.
     pub fn is_fine(&self) -> bool {
         self.phase == Phase::Closed { failures: 0 }
     }

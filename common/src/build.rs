@@ -1,21 +1,22 @@
-//! How a source directory becomes what a node runs: the contract between who writes a plan (detection, or a
-//! person in `optimus.toml`) and who carries it out (the launcher of a node).
+//! Build plans, which turn a source directory into an artifact. A plan is the contract between its author (language
+//! detection, or a user in `optimus.toml`) and its executor (a node's launcher).
 //!
-//! A plan says everything a build needs; whoever carries it out knows no language. In this order:
+//! A plan is self-contained, and the executor has no language-specific logic. A build proceeds as follows:
 //!
-//! 1. A node is taken that has every program of `tools` ([`Tool::constraint`] is the rule for it).
-//! 2. The source (the spec's `artifact`; the steps run in its `dir`) is laid out in an empty directory, and `caches` are put where they say: as directories, never mounts,
-//!    because a step may delete them.
-//! 3. `steps` run one after the other in that directory, as a user without rights, with `env` and with `HOME` and `TMPDIR` in
-//!    empty directories of their own. First in `PATH` are the directories of `path`, then the programs of `tools`, then `optimus`
-//!    itself. The first step that does not exit 0 ends the build.
-//! 4. What is in the directory then, without `leave_out`, is the artifact. It may run at another path: a script whose first line
-//!    names a program below the directory (`#!/build/1/.venv/bin/python`) is changed to find it from where the script is.
-//! 5. The artifact runs on nodes that have the tools needed there ([`Tool::run_constraint`]), in its own directory, with the same
-//!    `PATH` as the steps.
+//! 1. A node is chosen that has every program in `tools` (see [`Tool::constraint`]).
+//! 2. The source (the spec's `artifact`; the steps run in its `dir`) is unpacked into an empty directory, and `caches`
+//!    are put in place. Caches are directories, never mounts, because a step may delete them.
+//! 3. The `steps` run in order in that directory as an unprivileged user, with `env`, and with `HOME` and `TMPDIR` set
+//!    to separate empty directories. `PATH` starts with the directories in `path`, then the programs in `tools`, then
+//!    `optimus` itself. The first step with a nonzero exit code ends the build.
+//! 4. The resulting directory, minus `leave_out`, is the artifact. It may run at a different path, so a shebang that
+//!    points inside the directory (`#!/build/1/.venv/bin/python`) is rewritten to find the interpreter relative to the
+//!    script.
+//! 5. The artifact runs in its own directory, with the same `PATH` as the steps, on nodes that have the tools needed at
+//!    runtime (see [`Tool::run_constraint`]).
 //!
-//! The same source, plan and versions of tools give an artifact that may be taken again. What is started, and its port, health
-//! and environment, stand in the workload's spec, not here.
+//! An artifact can be reused for the same source, plan and tool versions. The command to start, its port, health checks
+//! and environment are in the workload's spec, not in the plan.
 
 use std::collections::BTreeMap;
 
@@ -29,66 +30,66 @@ use crate::spec::{Attribute, Constraint, Run};
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
-/// Most steps, tools, caches, or paths left out, of one plan.
+/// Maximum number of steps, tools, caches or excluded paths in a plan.
 pub const ITEMS_MAX: usize = 64;
-/// Stands in a spec for the image its build makes of a `dockerfile`, until there is one.
+/// The placeholder image name in a spec until its `dockerfile` has been built.
 pub const IMAGE_OF_BUILD: &str = "optimus-build";
 
-/// What makes an artifact of a source directory.
+/// The instructions for building an artifact from a source directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BuildPlan {
-    /// What the source was taken for: `python`, `node`. For people; nothing depends on it.
+    /// The detected language, such as `python` or `node`. For display only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub language: Option<String>,
     /// Programs the node must have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tools: Vec<Tool>,
-    /// None: the source is the artifact as it is.
+    /// The commands to run. If there are none, the source itself is the artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
-    /// Path of a Dockerfile below the source. The artifact is then the image the node's container engine builds of it, and
-    /// there are no steps. The spec's image is [`IMAGE_OF_BUILD`].
+    /// The path of a Dockerfile in the source. If set, the artifact is the image that the node's container engine
+    /// builds from it, and there are no steps. Until then, the spec's image is the placeholder `optimus-build`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dockerfile: Option<String>,
-    /// Directories below the source that come first in `PATH`, for the steps and for what is started: `.venv/bin`.
+    /// Directories in the source to prepend to `PATH`, both for the steps and at runtime, such as `.venv/bin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path: Vec<String>,
-    /// Environment of the steps.
+    /// Environment variables for the steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caches: Vec<Cache>,
-    /// Files and directories, by their paths below the source, that are no part of the artifact.
+    /// Files and directories to exclude from the artifact, relative to the source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leave_out: Vec<String>,
-    /// What the steps reach.
+    /// The network access of the steps.
     #[serde(default)]
     pub network: BuildNetwork,
-    /// Longest time for all steps together.
+    /// The timeout for all steps together.
     pub timeout: Span,
-    /// Hard limits of the build.
+    /// The build's hard CPU limit. `memory` is also a hard limit.
     pub cpu: Millicores,
     pub memory: Bytes,
-    /// What came of it. Unset: it has not been carried out yet. What a file says here is not heard.
+    /// The result of the build. Unset until the plan has been built. A value in a project file is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made: Option<Box<Built>>,
 }
 
-/// What a plan came to. The spec's artifact, or its image, is then what was made.
+/// The provenance of a completed build. The spec's artifact or image then refers to the build output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Built {
-    /// What it was made of.
+    /// The digest of the source.
     pub source: Digest,
-    /// Versions of the tools it was made with.
+    /// The versions of the tools that were used.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tools: BTreeMap<String, String>,
-    /// What a node must have to run it.
+    /// The constraints that a node must meet to run the artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub needs: Vec<Constraint>,
 }
 
-/// A plan that does nothing, with the usual limits.
+/// An empty plan with the default limits.
 impl Default for BuildPlan {
     fn default() -> Self {
         BuildPlan {
@@ -109,59 +110,60 @@ impl Default for BuildPlan {
     }
 }
 
-/// What a server asks of an agent about builds.
+/// A server's request to an agent to run or cancel a build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ask {
-    /// Carry it out, or go on telling how that is going. A build that nobody asks about any more is stopped after a while.
+    /// Starts the build, or resumes reporting its progress. The agent eventually stops a build that no server is
+    /// watching.
     Make(Box<Order>),
-    /// Nobody wants it any more.
+    /// Cancels the build.
     Stop(BuildId),
 }
 
-/// One build, as the agent that carries it out is told of it.
+/// The details that an agent needs to run a build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Order {
     pub id: BuildId,
-    /// Whose caches it finds.
+    /// The workload whose caches the build uses.
     pub key: WorkloadKey,
     pub source: Digest,
-    /// Where in the source the steps run. Unset: at its top.
+    /// The subdirectory of the source in which the steps run. Defaults to the root.
     #[serde(default)]
     pub dir: Option<String>,
     pub plan: BuildPlan,
-    /// `host:port` of the control plane's servers, which no step may reach.
+    /// The addresses (`host:port`) of the control plane's servers, which the steps must not reach.
     #[serde(default)]
     pub servers: Vec<String>,
 }
 
-/// How a build is going; the last word says how it ended.
+/// A progress update from a build. The last update is the result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Word {
-    /// At which step it is, the first being 1. 0: it is being prepared.
+    /// The current step, starting at 1. Step 0 is preparation.
     Step(u32),
     Done(Outcome),
-    /// It will fail wherever it is tried again.
+    /// The build failed and would fail on any node.
     Failed(Failure),
-    /// The fault is this node's: another may do better.
+    /// The build failed because of this node, and may succeed on another.
     Broken(String),
 }
 
-/// What was made.
+/// The output of a successful build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub artifact: Digest,
-    /// Id of the image that is in the artifact, if it is one.
+    /// The image ID, if the artifact is a container image.
     #[serde(default)]
     pub image: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// `exited with status 1`
+    /// The cause, for example `exited with status 1`.
     pub why: String,
-    /// The end of what the step printed.
+    /// The last lines of the step's output.
     #[serde(default)]
     pub last_lines: Vec<String>,
 }
@@ -169,30 +171,31 @@ pub struct Failure {
 /// A program the node must have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Tool {
-    /// Its name among the node's attributes, after `toolchain.`: `python`, `node`, `go`.
+    /// The tool's name in the node's attributes, after `toolchain.`. For example `python`, `node` or `go`.
     pub name: String,
-    /// Versions that will do, as a constraint writes them after `version`: `>= 3.11, < 3.12`. Unset: any.
+    /// The acceptable versions, in the syntax of a `version` constraint: `>= 3.11, < 3.12`. If unset, any version is
+    /// accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// What asks for it: `.python-version`. For people.
+    /// The origin of the requirement, such as `.python-version`. For display only.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
     #[serde(default, skip_serializing_if = "AtRun::is_no")]
     pub at_run: AtRun,
 }
 
-/// Whether a tool is also needed where the artifact runs.
+/// Whether a tool is also needed at runtime, and in which version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AtRun {
-    /// Only to build.
+    /// The tool is needed only for the build.
     #[default]
     No,
-    /// In any version that will do for the build.
+    /// Any version that is acceptable for the build.
     Any,
-    /// In the major version it was built with: `20` of `20.11.1`.
+    /// The same major version as in the build: `20` for `20.11.1`.
     SameMajor,
-    /// In the minor version it was built with: `3.11` of `3.11.7`.
+    /// The same minor version as in the build: `3.11` for `3.11.7`.
     SameMinor,
 }
 
@@ -205,58 +208,60 @@ impl AtRun {
 /// One command of a build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Step {
-    /// For people: `install`, `build`.
+    /// A display name, such as `install` or `build`.
     pub name: String,
-    /// A shell line is always one a person wrote.
+    /// The command. A shell command line always comes from a user, never from detection.
     pub run: Run,
-    /// Name of a cache with a `key` that this step does nothing but fill. When the cache is there already, the step is left out.
+    /// The name of a keyed cache that this step only populates. The step is skipped if the cache already exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fills: Option<String>,
 }
 
-/// A directory that outlives a build. Losing one costs time, nothing else.
+/// A directory that persists between builds. Losing a cache only slows down the next build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cache {
     pub name: String,
     pub at: CacheAt,
-    /// Files of the source whose content decides whether it is the right one.
+    /// Source files whose content forms the cache key.
     ///
-    /// Empty: one cache for all builds of the workload in this environment, which each finds as the last successful one left it.
-    /// Otherwise one for each content of these files (a missing file is a content too) and versions of tools: kept as it is
-    /// right after the last step that fills it, and never changed. Until there is one, nothing is at its place.
+    /// If empty, all builds of the workload in this environment share one cache, as the last successful build left it.
+    /// Otherwise there is one immutable cache for each combination of file contents (a missing file counts too) and
+    /// tool versions. It is saved right after the last step that fills it. Until then, its path does not exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub key: Vec<String>,
 }
 
-/// Where the steps find a cache.
+/// The location of a cache during a build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheAt {
-    /// At this path below `HOME`.
+    /// A path relative to `HOME`.
     Home(String),
-    /// At this path below the source. It is part of the artifact like everything there, unless it is left out.
+    /// A path relative to the source. The cache becomes part of the artifact unless it is in `leave_out`.
     Source(String),
 }
 
-/// What the steps of a build reach.
+/// The network access of a build's steps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BuildNetwork {
-    /// The internet, for packages; never the host's loopback, its metadata service or the control plane.
+    /// Internet access, for downloading packages. The host's loopback, its metadata service and the control plane are
+    /// always blocked.
     #[default]
     Internet,
-    /// Nothing.
+    /// No network access.
     None,
 }
 
 impl Tool {
-    /// The rule a node must meet to build: `toolchain.python version >= 3.11, < 3.12`. Unset: `version` is no range, which
-    /// [`BuildPlan::faults`] refuses.
+    /// Returns the constraint that a node must meet to build, such as `toolchain.python version >= 3.11, < 3.12`.
+    /// Returns `None` if `version` is not a valid range, which [`BuildPlan::validation_errors`] reports.
     pub fn constraint(&self) -> Option<Constraint> {
         self.rule(self.version.as_deref())
     }
 
-    /// The rule a node must meet to run what was built with `version`. Unset: the tool is not needed there.
+    /// Returns the constraint that a node must meet to run an artifact built with `version`, or `None` if the tool is
+    /// not needed at runtime.
     pub fn run_constraint(&self, version: &str) -> Option<Constraint> {
         let parts = match self.at_run {
             AtRun::No => return None,
@@ -285,15 +290,15 @@ fn dotted(parts: &[u64]) -> String {
 }
 
 impl BuildPlan {
-    /// What a node must have to run what was built with these versions of tools on a machine of this architecture.
+    /// Returns the constraints for running an artifact that was built with these tool versions on architecture `arch`.
     pub fn needs(&self, tools: &BTreeMap<String, String>, arch: &str) -> Vec<Constraint> {
         let version = |tool: &Tool| tools.get(&tool.name).map_or("", String::as_str);
         let needed = self.tools.iter().filter_map(|tool| tool.run_constraint(version(tool)));
-        // Whatever was compiled runs where it was compiled for.
+        // Compiled code runs only on the architecture that it was built for.
         needed.chain(format!("arch = {}", architecture(arch)).parse()).collect()
     }
 
-    /// Steps for people, in their order: the commands, or the one of the container engine.
+    /// Returns the commands for display, in order. A Dockerfile build has one command.
     pub fn steps_shown(&self) -> Vec<String> {
         match &self.dockerfile {
             Some(file) => vec![format!("docker build -f {file}")],
@@ -301,7 +306,8 @@ impl BuildPlan {
         }
     }
 
-    /// What is wrong with it: the field, and a message. A plan without faults is safe to carry out: its paths stay below the source.
+    /// Returns the plan's errors as (field, message) pairs. A plan without errors is safe to run, because its paths
+    /// stay inside the source.
     pub fn faults(&self) -> Vec<(&'static str, String)> {
         let BuildPlan {
             language: _,
@@ -379,7 +385,7 @@ impl BuildPlan {
     }
 }
 
-/// A relative path without `.`, `..` and doubled slashes.
+/// Returns whether `path` is relative and has no `.`, `..` or empty components.
 fn is_below(path: &str) -> bool {
     path.len() <= 4096 && !path.contains(char::is_control) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }

@@ -1,23 +1,24 @@
-//! How far another host's clock is off ours, told from round trips, and when that is worth a word.
+//! Estimates another host's clock skew from round trips, and decides when to report it.
 //!
-//! Nothing is decided by such a figure: people are told, so that logs of several hosts can be read side by side.
+//! The estimate is informational only. It helps users compare logs from several hosts.
 
-/// Off by more than this is told.
+/// Skew above this threshold is reported.
 pub const TOLD_MS: i64 = 1_000;
-/// What was told is taken back below this, so that a clock at the threshold does not come and go.
+/// A reported skew is cleared below this threshold. The hysteresis prevents flapping.
 pub const SETTLED_MS: i64 = 500;
-/// Round trips of which the shortest counts: the others met a queue.
+/// The number of samples to keep. Only the shortest round trip is used, since the others include queueing delay.
 const WINDOW: usize = 8;
 
-/// The newest round trips to one host.
+/// A skew estimator that holds the recent round trips to one host.
 #[derive(Debug, Clone, Default)]
 pub struct ClockSkew {
-    /// Round trip and skew, in milliseconds.
+    /// Round-trip time and skew, in milliseconds.
     samples: std::collections::VecDeque<(u64, i64)>,
 }
 
 impl ClockSkew {
-    /// Takes a round trip of `rtt_ms` that ended at `here_ms` by our wall clock and brought `there_ms` of the other.
+    /// Records a round trip of `rtt_ms` that ended at local wall time `here_ms` and returned the remote time
+    /// `there_ms`.
     pub fn sample(&mut self, rtt_ms: u64, here_ms: u64, there_ms: u64) {
         let half = i64::try_from(rtt_ms / 2).unwrap_or(i64::MAX);
         let skew = signed(there_ms).saturating_sub(signed(here_ms).saturating_sub(half));
@@ -27,7 +28,8 @@ impl ClockSkew {
         self.samples.push_back((rtt_ms, skew));
     }
 
-    /// Milliseconds the other clock is ahead, by the shortest of the newest round trips, the newest of those.
+    /// Returns how many milliseconds the remote clock is ahead, using the shortest recent round trip. Ties go to the
+    /// newest.
     pub fn estimate(&self) -> Option<i64> {
         self.best().map(|(_, skew)| skew)
     }
@@ -36,10 +38,10 @@ impl ClockSkew {
         self.samples.iter().rev().min_by_key(|(rtt, _)| *rtt).copied()
     }
 
-    /// What should be on record, given what is: `Some(new)` when that has to change.
+    /// Returns `Some(new)` if the currently reported skew should be replaced with `new`.
     ///
-    /// Crossings of the threshold and changes by more than half are news, everything else is noise. So is what half a
-    /// round trip may have added.
+    /// Only threshold crossings and changes of more than half are significant. Error of up to half a round trip is
+    /// discounted.
     pub fn news(&self, told: Option<i64>) -> Option<Option<i64>> {
         let (rtt, now) = self.best()?;
         let surely = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
@@ -58,7 +60,7 @@ fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
-/// `14 s ahead`
+/// Formats a skew for display, for example `14 s ahead`.
 pub fn in_words(skew_ms: i64) -> String {
     let way = if skew_ms < 0 { "behind" } else { "ahead" };
     let seconds = skew_ms.unsigned_abs().saturating_add(500) / 1000;
@@ -78,16 +80,16 @@ mod tests {
     fn the_round_trip_is_taken_out_and_the_shortest_counts() {
         let mut clock = ClockSkew::default();
         assert_eq!((clock.estimate(), clock.news(None)), (None, None));
-        clock.sample(40, 100_000, 113_980); // the answer was on its way for 20 ms
+        clock.sample(40, 100_000, 113_980); // the response was in transit for 20 ms
         assert_eq!(clock.estimate(), Some(14_000));
-        clock.sample(4_000, 110_000, 125_500); // a queue on the way there
+        clock.sample(4_000, 110_000, 125_500); // queueing delay on the outbound path
         assert_eq!(clock.estimate(), Some(14_000));
         for _ in 0..WINDOW {
             clock.sample(100, 200_000, 199_950);
         }
         assert_eq!(clock.estimate(), Some(0), "old round trips are forgotten");
         clock.sample(u64::MAX, u64::MAX, 0);
-        clock.sample(0, 0, u64::MAX); // bytes from a network: no panic
+        clock.sample(0, 0, u64::MAX); // untrusted input must not cause a panic
     }
 
     #[test]

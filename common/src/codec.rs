@@ -1,27 +1,28 @@
-//! Bytes on the wire and on disk: the only place that knows bincode.
+//! Wire and disk encodings. This is the only module that uses bincode.
 //!
-//! **Wire** ([`frame`]): `length u32 LE | kind u16 LE | version u16 LE | payload`, payload in bincode 2
-//! (standard configuration). The length counts what follows it. Trailing bytes are refused. A kind and
-//! version never change their meaning: a changed struct gets a new version, released versions leave
-//! golden bytes in `tests/golden/`.
+//! **Wire** ([`frame`]): `length u32 LE | kind u16 LE | version u16 LE | payload`, with the payload in bincode 2
+//! (standard configuration). The length counts the bytes after it. Trailing bytes are rejected. The meaning of a kind
+//! and version never changes: a changed struct gets a new version, and released versions have golden files in
+//! `tests/golden/`.
 //!
-//! **Disk** ([`envelope`]): `magic "OPT1" | kind u16 | version u16 | length u32 | payload | crc32`, payload
-//! in MessagePack with field names, so that fields may be added with a default.
+//! **Disk** ([`envelope`]): `magic "OPT1" | kind u16 | version u16 | length u32 | payload | crc32`, with the payload in
+//! MessagePack with field names, so that fields with defaults can be added.
 
 use bincode::config;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Longest frame either side accepts. A desired set of 1,000 allocations is well below it.
+/// Maximum frame size. A desired set of 1,000 allocations is well below it.
 pub const FRAME_MAX: usize = 8 << 20;
-/// Bytes before the payload of a frame.
+/// Size of a frame header in bytes.
 pub const FRAME_HEAD: usize = 8;
-/// Longest payload of a stored record: all that its length can say. The state of a large cluster is one, and must be read again.
+/// Maximum payload of a stored record, limited only by its length field. The state of a large cluster is a single
+/// record and must remain readable.
 pub const ENVELOPE_MAX: usize = u32::MAX as usize;
 
 const MAGIC: &[u8; 4] = b"OPT1";
 const ENVELOPE_HEAD: usize = 12;
 
-/// Why bytes are not what they should be.
+/// An error from decoding a frame or stored record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("frame of {length} bytes is longer than the limit of {FRAME_MAX}")]
@@ -47,7 +48,7 @@ pub fn to_wire<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes the bincode payload of a wire message; bytes left over are an error.
 pub fn from_wire<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    // The limit bounds what a hostile length prefix can make us allocate.
+    // The limit bounds the allocation that a malicious length prefix can cause.
     let limited = config::standard().with_limit::<FRAME_MAX>();
     let (value, used) = bincode::serde::decode_from_slice(bytes, limited).map_err(|e| DecodeError::Payload(e.to_string()))?;
     if used != bytes.len() {
@@ -56,7 +57,7 @@ pub fn from_wire<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     Ok(value)
 }
 
-/// A whole frame: head and payload.
+/// Encodes a complete frame: header and payload.
 pub fn frame<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
     let payload = to_wire(value);
     let mut out = Vec::with_capacity(FRAME_HEAD + payload.len());
@@ -67,7 +68,7 @@ pub fn frame<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
     out
 }
 
-/// Reads a frame's head: kind, version and the number of payload bytes that follow.
+/// Parses a frame header into kind, version and payload length.
 pub fn frame_head(head: [u8; FRAME_HEAD]) -> Result<(u16, u16, usize), DecodeError> {
     let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     if length < 4 {
@@ -82,7 +83,7 @@ pub fn frame_head(head: [u8; FRAME_HEAD]) -> Result<(u16, u16, usize), DecodeErr
 /// Deepest nesting accepted in MessagePack.
 const MSGPACK_DEPTH_MAX: usize = 64;
 
-/// MessagePack with field names.
+/// Encodes `value` as MessagePack with field names.
 pub fn to_msgpack<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     write_msgpack(&mut bytes, value);
@@ -93,11 +94,11 @@ fn write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     rmp_serde::encode::write_named(bytes, value).expect("stored types serialise");
 }
 
-/// Reads MessagePack; bytes left over are an error.
+/// Decodes MessagePack. Trailing bytes are an error.
 pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut rest = bytes;
     let mut reader = rmp_serde::Deserializer::new(&mut rest);
-    reader.set_max_depth(MSGPACK_DEPTH_MAX); // a reason may nest; a hostile one must not exhaust the stack
+    reader.set_max_depth(MSGPACK_DEPTH_MAX); // reasons can nest; bound the recursion on untrusted input
     let value = T::deserialize(&mut reader).map_err(|e| DecodeError::Payload(e.to_string()))?;
     let left = rest.len();
     if left != 0 {
@@ -106,23 +107,23 @@ pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     Ok(value)
 }
 
-/// Wraps a MessagePack value for disk.
+/// Encodes `value` as MessagePack inside a disk envelope.
 pub fn envelope<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
-    // In place: a second copy of a large cluster's state is hundreds of megabytes.
+    // Encode in place, because a second copy of a large cluster's state takes hundreds of megabytes.
     sealed(kind, version, Vec::new(), |out| write_msgpack(out, value))
 }
 
-/// Wraps bytes for disk.
+/// Wraps raw bytes in a disk envelope.
 pub fn envelope_bytes(kind: u16, version: u16, payload: &[u8]) -> Vec<u8> {
     sealed(kind, version, Vec::with_capacity(ENVELOPE_HEAD + payload.len() + 4), |out| out.extend_from_slice(payload))
 }
 
-/// Puts head and checksum around what `write` adds to the empty `out`.
+/// Adds the header and checksum around the payload that `write` appends. `out` must be empty.
 fn sealed(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&kind.to_le_bytes());
     out.extend_from_slice(&version.to_le_bytes());
-    out.extend_from_slice(&[0; 4]); // its length, once it is known
+    out.extend_from_slice(&[0; 4]); // length placeholder, filled in below
     write(&mut out);
     let length = u32::try_from(out.len() - ENVELOPE_HEAD).expect("a record of 4 GiB could not be read again");
     out[ENVELOPE_HEAD - 4..ENVELOPE_HEAD].copy_from_slice(&length.to_le_bytes());
@@ -131,7 +132,7 @@ fn sealed(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(&mut Vec
     out
 }
 
-/// Checks an envelope and gives kind, version and payload.
+/// Verifies an envelope and returns its kind, version and payload.
 pub fn open_envelope(bytes: &[u8]) -> Result<(u16, u16, &[u8]), DecodeError> {
     if bytes.len() < ENVELOPE_HEAD + 4 {
         return Err(DecodeError::Truncated { found: bytes.len(), needed: ENVELOPE_HEAD + 4 });
@@ -157,7 +158,7 @@ pub fn open_envelope(bytes: &[u8]) -> Result<(u16, u16, &[u8]), DecodeError> {
     Ok((kind, version, &bytes[ENVELOPE_HEAD..end]))
 }
 
-/// Opens an envelope that must hold this kind and version.
+/// Decodes an envelope that must have the given kind and version.
 pub fn from_envelope<T: DeserializeOwned>(kind: u16, version: u16, bytes: &[u8]) -> Result<T, DecodeError> {
     match open_envelope(bytes)? {
         (k, v, payload) if k == kind && v == version => from_msgpack(payload),
@@ -182,7 +183,7 @@ mod tests {
         }
     }
 
-    /// The state of a large cluster: a limit here would refuse the snapshot for which the log was purged.
+    /// A length limit would reject a large cluster's snapshot after the log it replaces was purged.
     #[test]
     fn a_long_record_is_judged_by_what_is_there() {
         let mut bytes = envelope(3, 1, &7u64);

@@ -1,12 +1,12 @@
-//! What durable code needs of a disk, and nothing more.
+//! A minimal disk abstraction for durable storage.
 //!
-//! A [`Disk`] is one flat directory of named files opened for random access. Everything that must survive power
-//! loss (the Raft log, snapshots, the agent's ledger) is written through these two traits, so the same code runs
-//! on a real directory (`optimus_host::disk::HostDisk`) and on [`sim::MemDisk`], which forgets what was not synced.
+//! A [`Disk`] is a flat directory of named, random-access files. Everything that must survive power loss (the Raft log,
+//! snapshots and the agent's ledger) is written through these two traits. The same code therefore runs on a real
+//! directory (`optimus_host::disk::HostDisk`) and on [`sim::MemDisk`], which loses unsynced writes.
 //!
-//! The contract is the one of POSIX, not a friendlier one: file content is durable after [`DiskFile::sync_data`],
-//! names (creation, removal, rename) are durable after [`Disk::sync_dir`], and after a failed sync nothing that was
-//! written may be trusted: the caller must stop, never retry.
+//! The durability contract is that of POSIX. File content is durable after [`DiskFile::sync_data`], and creations,
+//! removals and renames are durable after [`Disk::sync_dir`]. After a failed sync, no written data can be trusted, so
+//! the caller must stop and never retry.
 
 use std::fmt::Debug;
 use std::io;
@@ -18,13 +18,13 @@ pub const NAME_MAX: usize = 128;
 
 /// One flat directory of named files.
 pub trait Disk: Send + Sync + Debug + 'static {
-    /// Opens `name` for reading and writing; creates an empty file when there is none.
+    /// Opens `name` for reading and writing, creating an empty file if it does not exist.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
     /// Whether a file of that name exists.
     fn exists(&self, name: &str) -> io::Result<bool>;
-    /// Removes a file; `NotFound` when there is none. Open handles stay usable.
+    /// Removes a file, or fails with `NotFound`. Open handles stay usable.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Renames `from` to `to` in one step, replacing `to`.
+    /// Atomically renames `from` to `to`, replacing `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// The names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
@@ -33,7 +33,7 @@ pub trait Disk: Send + Sync + Debug + 'static {
 }
 
 /// One open file. All methods take `&self`: callers serialise writers themselves.
-// A file on disk is not a collection: "is it empty" is never asked, and the answer can fail.
+// A file is not a collection. No caller needs `is_empty`, and it would be fallible.
 #[allow(clippy::len_without_is_empty)]
 pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Length in bytes.
@@ -42,16 +42,17 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// Writes all of `data` at `offset`, extending the file with zeroes where needed.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
-    /// Cuts or extends (with zeroes) the file.
+    /// Truncates the file or extends it with zeroes.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Makes the content and length of this file durable. After an error nothing may be assumed; stop.
+    /// Makes the file's content and length durable. After an error, its state is unknown and the caller must stop.
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// Refuses names that could leave the directory or surprise a shell.
+/// Rejects names that could escape the directory or need shell quoting.
 ///
 /// # Errors
-/// `InvalidInput` unless the name is 1 to [`NAME_MAX`] bytes of `A-Z a-z 0-9 . _ -` and does not start with a dot.
+/// Returns `InvalidInput` unless the name is 1 to [`NAME_MAX`] bytes of `A-Z a-z 0-9 . _ -` and does not start with a
+/// dot.
 pub fn check_name(name: &str) -> io::Result<()> {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     if name.is_empty() || name.len() > NAME_MAX || name.starts_with('.') || !name.bytes().all(plain) {

@@ -1,8 +1,7 @@
-//! The outside world as traits: clock, randomness and spawning.
+//! Traits for the outside world: clock, randomness and task spawning.
 //!
-//! Production code takes these instead of calling the operating system, so that a simulator can run
-//! the same code under a virtual clock and a seed. The real side is in `optimus-host`. Disk and
-//! network have modules of their own.
+//! Production code uses these instead of calling the operating system, so that a simulator can run the same code with a
+//! virtual clock and a seed. The real implementations are in `optimus-host`. Disk and network have their own modules.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,7 +14,7 @@ use crate::time::Timestamp;
 pub trait Clock: Send + Sync + 'static {
     /// Wall-clock time. May jump; never use it to measure how long something took.
     fn now(&self) -> Timestamp;
-    /// Time since an arbitrary start; never goes back, counts suspend.
+    /// Time since an arbitrary origin. It never decreases and includes time spent in suspend.
     fn monotonic(&self) -> Duration;
     /// Resolves after `duration` of monotonic time.
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -33,7 +32,7 @@ pub trait Spawn: Send + Sync + 'static {
     fn spawn(&self, name: &'static str, task: Pin<Box<dyn Future<Output = ()> + Send>>);
 }
 
-/// Everything a component needs from the outside, handed over once at start.
+/// A component's dependencies on the outside world, injected once at startup.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
@@ -42,14 +41,14 @@ pub struct Env {
 }
 
 impl Env {
-    /// A new id: UUID version 7 of this clock and this source of randomness.
+    /// Generates a version 7 UUID from this environment's clock and entropy.
     pub fn new_id(&self) -> uuid::Uuid {
         let mut random = [0u8; 10];
         self.entropy.fill(&mut random);
         uuid::Builder::from_unix_timestamp_millis(self.clock.now().0, &random).into_uuid()
     }
 
-    /// A number in `0.0..1.0`, for jitter.
+    /// Returns a random number in `0.0..1.0`, for jitter.
     pub fn fraction(&self) -> f64 {
         let mut bytes = [0u8; 8];
         self.entropy.fill(&mut bytes);

@@ -1,7 +1,7 @@
-//! Environments of a project: what a deployment to one of them has to keep to.
+//! Environment rules: the defaults, limits, approvals and freezes that apply to deployments in an environment.
 //!
-//! The same rules are stored, shown and set. Whoever decides passes the time in; cron lines are read with the zone data of
-//! this build, so what they say is decided by the leader alone and never by `apply`.
+//! The same type is used in storage and in the API. Callers pass in the current time. Cron expressions depend on this
+//! build's time zone data, so only the leader evaluates them, never `apply`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,36 +14,36 @@ use crate::spec::{Resources, Timetable, WorkloadSpec};
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
-/// Most freeze windows of one environment.
+/// Maximum number of freeze windows per environment.
 pub const WINDOWS_MAX: usize = 20;
-/// Longest of them.
+/// Maximum duration of a freeze window.
 pub const WINDOW_MAX: Span = Span(31 * 24 * 3_600_000);
-/// Longest description, or reason of a freeze, in bytes.
+/// Maximum length of a description or freeze reason, in bytes.
 pub const TEXT_MAX: usize = 500;
-/// How long a deployment waits to be approved unless the environment says otherwise.
+/// Default time that a deployment waits for approval.
 pub const APPROVE_WITHIN: Span = Span(24 * 3_600_000);
 
-/// What holds in an environment.
+/// The rules that apply to deployments in an environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EnvironmentRules {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// What a copy gets whose project file says nothing.
+    /// Default resources for replicas whose project file does not set them.
     #[serde(default)]
     pub defaults: Defaults,
-    /// The most one workload may ask for. What runs already stays.
+    /// The maximum resources of one workload. Running workloads are not affected.
     #[serde(default)]
     pub maximum: Maximum,
-    /// Every deployment waits until somebody approves it.
+    /// Whether every deployment needs approval.
     #[serde(default)]
     pub protected: bool,
-    /// So long it waits; then it is called off.
+    /// How long a deployment waits for approval before it is cancelled.
     #[serde(default = "approve_within")]
     pub approve_within: Span,
-    /// Times that come again and again in which no deployment begins, unless somebody approves it.
+    /// Recurring freeze windows, during which a deployment starts only if it is approved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<FreezeWindow>,
-    /// Likewise, until a date.
+    /// A one-off freeze that lasts until a given time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<FrozenUntil>,
 }
@@ -56,32 +56,33 @@ fn approve_within() -> Span {
 pub struct Defaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
-    /// Reserved. Unset: as `memory_limit`.
+    /// The memory to reserve. Defaults to `memory_limit`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_request: Option<Bytes>,
-    /// Unset: as `memory_request`.
+    /// The memory limit. Defaults to `memory_request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_limit: Option<Bytes>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Maximum {
-    /// Of one copy.
+    /// The maximum CPU per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
-    /// Of one copy: its limit.
+    /// The maximum memory limit per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
 }
 
-/// From each instant a cron line names, for a while. Written `0 18 * * 5 for 62h in Europe/Berlin`.
+/// A recurring freeze that starts on a cron schedule and lasts for a fixed duration. Its text form is `0 18 * * 5 for
+/// 62h in Europe/Berlin`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FreezeWindow {
     /// Five fields: minute, hour, day of the month, month, day of the week.
     pub cron: String,
-    /// IANA name of the zone the fields are read in.
+    /// The IANA time zone of the cron expression.
     #[serde(default = "utc")]
     pub timezone: String,
     /// At most 31 days.
@@ -101,7 +102,7 @@ pub struct FrozenUntil {
     pub why: Option<String>,
 }
 
-/// What a workload asks for more of than its environment allows.
+/// A resource for which a workload exceeds its environment's maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Above {
     Cpu { asked: Millicores, most: Millicores },
@@ -119,14 +120,14 @@ impl fmt::Display for Above {
     }
 }
 
-/// What a project file left to the environment.
+/// The fields that a project file omitted, which are inherited from the environment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Unsaid {
     #[serde(default)]
     pub cpu: bool,
     #[serde(default)]
     pub memory: bool,
-    /// Which secrets there are: it takes all of them.
+    /// Whether the workload receives all of the environment's secrets because it lists none.
     #[serde(default)]
     pub secrets: bool,
 }
@@ -152,26 +153,26 @@ impl Default for EnvironmentRules {
 }
 
 impl EnvironmentRules {
-    /// Whether anything here may keep a deployment waiting.
+    /// Returns whether any of these rules can delay a deployment.
     pub fn may_hold(&self) -> bool {
         self.protected || !self.windows.is_empty() || self.frozen.is_some()
     }
 
-    /// When the freeze ends that is on at `now`, and its reason. Another may begin before that.
+    /// Returns the end time and reason of the freeze that is active at `now`. Another freeze may start before it ends.
     pub fn frozen_at(&self, now: Timestamp) -> Option<FrozenUntil> {
         let dated = self.frozen.clone().filter(|frozen| frozen.until > now);
         let on = |window: &FreezeWindow| Some(FrozenUntil { until: window.last_end(now - window.duration, now)?, why: window.why.clone() });
         dated.into_iter().chain(self.windows.iter().filter_map(on)).max_by_key(|frozen| frozen.until)
     }
 
-    /// Since when there is no freeze, of a time that is free of one; `since` if there was none after it.
+    /// Returns when the last freeze ended, or `since` if none ended after that. No freeze may be active at `now`.
     pub fn thawed_at(&self, since: Timestamp, now: Timestamp) -> Timestamp {
         let ends = self.windows.iter().filter_map(|window| window.last_end(since - window.duration, now));
         let ends = ends.chain(self.frozen.as_ref().map(|frozen| frozen.until));
         ends.filter(|end| *end <= now).fold(since, Timestamp::max)
     }
 
-    /// Gives a spec what its file left to the environment.
+    /// Applies the environment's defaults to the inherited fields of a spec.
     pub fn fill(&self, spec: &mut WorkloadSpec, unsaid: Unsaid) {
         let Defaults { cpu, memory_request, memory_limit } = self.defaults;
         let Resources { cpu: own_cpu, memory_request: own_request, memory_limit: own_limit, pids: _, io: _ } = &mut spec.resources;
@@ -183,7 +184,7 @@ impl EnvironmentRules {
         }
     }
 
-    /// What of a workload is above the maximum.
+    /// Returns the first resource that exceeds the maximum, if any.
     pub fn above(&self, resources: &Resources, copies: u32) -> Option<Above> {
         let Maximum { cpu, memory, copies: most } = self.maximum;
         if let Some(most) = cpu.filter(|most| resources.cpu > *most) {
@@ -195,7 +196,7 @@ impl EnvironmentRules {
         most.filter(|most| copies > *most).map(|most| Above::Copies { asked: copies, most })
     }
 
-    /// What is wrong with them: the field, and why.
+    /// Returns the rules' errors as (field, message) pairs.
     pub fn faults(&self) -> Vec<(String, String)> {
         let mut faults = Vec::new();
         let mut add = |field: &str, why: String| faults.push((field.to_owned(), why));
@@ -254,9 +255,9 @@ impl FreezeWindow {
         Schedule { timezone: self.timezone.clone(), ..Schedule::of(self.cron.clone()) }
     }
 
-    /// The end of the newest window that began after `after` and by `now`.
+    /// Returns the end of the latest window that started after `after` and no later than `now`.
     fn last_end(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        // The rules were checked when they were set.
+        // The rules were validated when they were set.
         let table = Timetable::of(&self.schedule()).ok()?;
         let (begun, _) = table.between(after, now, 1);
         begun.last().map(|begun| begun.at + self.duration)

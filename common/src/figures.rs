@@ -1,26 +1,28 @@
-//! What the kernel says of a host or a copy at one moment, and how it travels.
+//! A sample of the kernel's resource statistics for a host or replica, and its delta encoding.
 
 use serde::{Deserialize, Serialize};
 
 macro_rules! figures {
     ($($(#[doc = $doc:literal])+ $name:ident = $id:literal;)+) => {
-        /// Totals count from the subject's start and gauges are as of now; unset where this host or this subject has no
-        /// such figure. The numbers of the fields are sent and never change their meaning.
+        /// Resource statistics at one instant. Counters are cumulative since the host or replica started, and gauges
+        /// are current values. A field is unset if it is unavailable. Field numbers are sent on the wire and must never
+        /// change meaning.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct Figures { $($(#[doc = $doc])+ pub $name: Option<u64>),+ }
 
         impl Figures {
-            /// How many there are.
+            /// The number of fields.
             pub const COUNT: usize = [$($id),+].len();
 
-            /// What differs from `before`, by number. A figure that is not to be had any more differs too.
+            /// Returns the fields that differ from `before`, by number. This includes fields that have become
+            /// unavailable.
             pub fn since(&self, before: &Figures) -> Vec<Change> {
                 let mut changes = Vec::new();
                 $(if self.$name != before.$name { changes.push(Change { figure: $id, value: self.$name }); })+
                 changes
             }
 
-            /// Takes what [`Figures::since`] found. A number of a newer agent changes nothing.
+            /// Applies changes from [`ResourceStats::since`]. Unknown field numbers from a newer agent are ignored.
             pub fn take(&mut self, changes: &[Change]) {
                 for Change { figure, value } in changes {
                     match figure { $($id => self.$name = *value,)+ _ => {} }
@@ -33,19 +35,19 @@ macro_rules! figures {
 figures! {
     /// CPU time, microseconds.
     cpu_usec = 1;
-    /// Time a quota held it back, microseconds.
+    /// Time throttled by the CPU quota, microseconds.
     throttled_usec = 2;
     /// Memory charged, bytes.
     memory = 3;
-    /// File cache in it that nobody used lately: given back without harm.
+    /// Inactive file cache, bytes. It is included in `memory` and can be reclaimed.
     inactive_file = 4;
-    /// The most charged at once so far, bytes.
+    /// Peak memory charged, bytes.
     memory_peak = 5;
-    /// Processes killed for want of memory.
+    /// Number of processes killed by the OOM killer.
     oom_kills = 6;
-    /// Processes and threads now.
+    /// Current number of processes and threads.
     pids = 7;
-    /// Open files now.
+    /// Current number of open files.
     fds = 8;
     /// Bytes read from disks.
     io_read = 9;
@@ -55,21 +57,21 @@ figures! {
     net_receive = 11;
     /// Bytes sent to other hosts.
     net_transmit = 12;
-    /// Time some process waited for CPU, microseconds.
+    /// Time during which some process was stalled on CPU, microseconds.
     pressure_cpu = 13;
-    /// Likewise, for memory.
+    /// Time during which some process was stalled on memory, microseconds.
     pressure_memory = 14;
-    /// Likewise, for disks.
+    /// Time during which some process was stalled on I/O, microseconds.
     pressure_io = 15;
-    /// Load average of one minute in hundredths. Host only.
+    /// One-minute load average, in hundredths. Host only.
     load = 16;
-    /// Bytes used on the file system of the agent's data. Host only.
+    /// Bytes used on the file system that holds the agent's data. Host only.
     disk = 17;
-    /// Bytes left there for us. Host only.
+    /// Bytes available on that file system. Host only.
     disk_free = 18;
 }
 
-/// One figure that is another than before.
+/// A changed field of [`ResourceStats`], identified by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub figure: u8,
@@ -77,7 +79,7 @@ pub struct Change {
 }
 
 impl Figures {
-    /// Memory that cannot be taken back without harm.
+    /// Returns the working set: memory that cannot be reclaimed without harm.
     pub fn memory_working(&self) -> Option<u64> {
         self.memory.map(|used| used.saturating_sub(self.inactive_file.unwrap_or(0)))
     }
@@ -93,7 +95,7 @@ mod tests {
         let after = Figures { cpu_usec: Some(6), memory: Some(7), fds: None, ..Figures::default() };
         let mut changes = after.since(&before);
         assert_eq!(changes.len(), 2);
-        changes.push(Change { figure: 250, value: Some(1) }); // of a newer agent
+        changes.push(Change { figure: 250, value: Some(1) }); // a field from a newer agent
         let mut taken = before;
         taken.take(&changes);
         assert_eq!(taken, after);

@@ -1,4 +1,4 @@
-//! Names and ids. Each kind has its own type: a `NodeId` does not fit where an `AllocId` goes.
+//! Names and IDs. Each kind of ID has its own type, so a `NodeId` cannot be passed as an `AllocId`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-/// Declares ids that are UUIDs (version 7: ordered by creation) with a type each.
+/// Declares newtype IDs that wrap version 7 UUIDs, which sort by creation time.
 macro_rules! typed_id {
     ($($(#[$doc:meta])* $name:ident),+ $(,)?) => {$(
         $(#[$doc])*
@@ -17,9 +17,9 @@ macro_rules! typed_id {
         pub struct $name(pub Uuid);
 
         impl $name {
-            /// The first eight hex digits, for people; never for look-ups.
+            /// Returns the last eight hex digits, for display only. Never use them for lookups.
             pub fn short(&self) -> String {
-                // The tail of a v7 UUID is random; its head is the time and equal for neighbours.
+                // The tail of a v7 UUID is random. Its head is a timestamp, which IDs created together share.
                 let text = self.0.simple().to_string();
                 text[text.len() - 8..].to_owned()
             }
@@ -41,41 +41,42 @@ macro_rules! typed_id {
 }
 
 typed_id! {
-    /// One cluster, from its first start on. A restore to new servers gets a new one.
+    /// The ID of a cluster, assigned at its first start. Restoring to new servers assigns a new one.
     ClusterId,
-    /// A host that runs the agent.
+    /// The ID of a node: a host that runs the agent.
     NodeId,
-    /// One workload, from its first deploy until it is removed. What takes its name later is another.
+    /// The ID of a workload, from its first deploy until it is removed. A later workload with the same name gets a new
+    /// ID.
     WorkloadId,
-    /// One placed copy of a release on a node.
+    /// The ID of an allocation: one replica of a release, placed on a node.
     AllocId,
-    /// One move of a workload from a release to another.
+    /// The ID of a deployment: the rollout of a workload from one release to another.
     DeploymentId,
-    /// A join token.
+    /// The ID of a join token.
     TokenId,
-    /// One run of a job. That of a scheduled run follows from the job and the instant it was due at.
+    /// The ID of a job run. For a scheduled run, it is derived from the job and the scheduled time.
     RunId,
-    /// One build of a source.
+    /// The ID of a build.
     BuildId,
-    /// One API request that changes something; a retry carries the same id.
+    /// The ID of a mutating API request. Retries use the same ID.
     RequestId,
-    /// An API key.
+    /// The ID of an API key.
     KeyId,
-    /// The session of somebody who logged in.
+    /// The ID of a login session.
     SessionId,
 }
 
-/// Longest name of a project, environment or workload. A DNS label, so that names can be addresses.
+/// Maximum length of a project, environment or workload name. Names are DNS labels, so they can be used in host names.
 pub const NAME_MAX: usize = 63;
 
-/// A name of a project, environment, workload or port: `[a-z][a-z0-9-]{0,62}`, not ending in `-`.
+/// The name of a project, environment, workload or port. It matches `[a-z][a-z0-9-]{0,62}` and does not end in `-`.
 ///
-/// Shared: names are part of every key, and look-ups by key clone them by the hundred thousand.
+/// The text is reference-counted, because names are part of every key and lookups clone hundreds of thousands of them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = String, pattern = "^[a-z]([a-z0-9-]{0,61}[a-z0-9])?$")]
 pub struct Name(Arc<str>);
 
-/// Why a text is not a [`Name`].
+/// An error from parsing a [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("a name must not be empty")]
@@ -91,7 +92,7 @@ pub enum NameError {
 }
 
 impl Name {
-    /// Checks and takes a name.
+    /// Validates `text` as a name.
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
         let Some(first) = text.chars().next() else { return Err(NameError::Empty) };

@@ -1,8 +1,8 @@
-//! The join token: one copy-paste string with all a new node needs to find the cluster and be let in.
+//! The join token: a single string with everything that a new node needs to find and join the cluster.
 //!
-//! `opt_join_<base64url of MessagePack>_<crc32 in hex>`. It names the servers' addresses, pins the
-//! cluster CA by its SHA-256 (there is no form without the pin), and carries a secret of which the
-//! cluster keeps a hash only. Whatever is wrong with the text is said before any packet is sent.
+//! The format is `opt_join_<base64url of MessagePack>_<crc32 in hex>`. It lists the servers' addresses, always pins the
+//! cluster CA by its SHA-256, and carries a secret of which the cluster stores only a hash. A malformed token is
+//! reported before any packet is sent.
 
 use std::fmt;
 
@@ -14,21 +14,21 @@ use crate::codec;
 use crate::ids::TokenId;
 use crate::time::Timestamp;
 
-/// What every join token starts with; secret scanners look for it.
+/// The prefix of every join token. Secret scanners look for it.
 pub const PREFIX: &str = "opt_join_";
-/// Longest text taken for a token.
+/// Maximum length of an encoded token.
 pub const TEXT_MAX: usize = 4096;
-/// Most server addresses in a token.
+/// Maximum number of server addresses in a token.
 pub const SERVERS_MAX: usize = 16;
-/// Longest server address: a DNS name and a port.
+/// Maximum length of a server address: a DNS name and a port.
 const SERVER_MAX: usize = 263;
-/// Longest secret.
+/// Maximum length of the secret.
 const SECRET_MAX: usize = 128;
 /// Hex digits of the checksum at the end.
 const CHECKSUM_DIGITS: usize = 8;
 const FORMAT: u8 = 1;
 
-/// What the holder of a token may become.
+/// The role that a token's holder can join as.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = JoinRole)]
@@ -39,7 +39,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// For `skip_serializing_if`: agents came first, and what was stored for them stays as it is.
+    /// For `skip_serializing_if`. Omitting the default role keeps the encoding of existing agent tokens unchanged.
     pub fn is_agent(&self) -> bool {
         *self == Role::Agent
     }
@@ -75,7 +75,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// Why a text is not a usable join token.
+/// An error from decoding or checking a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
     #[error("the join token is empty")]
@@ -98,7 +98,7 @@ pub enum JoinTokenError {
     Expired { at: Timestamp, ago: crate::time::Span },
 }
 
-/// Bytes written as MessagePack binary instead of a list of numbers: tokens are pasted by people.
+/// Bytes encoded as MessagePack binary instead of an array of numbers, to keep tokens short enough to paste.
 struct Binary(Vec<u8>);
 
 impl Serialize for Binary {
@@ -122,7 +122,7 @@ impl<'de> Deserialize<'de> for Binary {
     }
 }
 
-/// The payload. Short names: they are part of what people copy.
+/// The token's payload. Field names are short because they are part of the encoded token.
 #[derive(Serialize, Deserialize)]
 struct Wire {
     v: u8,
@@ -136,7 +136,7 @@ struct Wire {
 }
 
 impl JoinToken {
-    /// The text to hand to the new node.
+    /// Encodes the token as the text to give to the new node.
     pub fn encode(&self) -> String {
         let JoinToken { servers, ca_sha256, role, id, secret, expires_at } = self;
         let wire = Wire {
@@ -153,7 +153,7 @@ impl JoinToken {
         format!("{body}_{sum:08x}")
     }
 
-    /// Reads a token's text; blanks around it are taken off. Does not look at its expiry: see [`JoinToken::check`].
+    /// Decodes a token, ignoring surrounding whitespace. Expiry is checked separately by [`JoinToken::check_expiry`].
     pub fn decode(text: &str) -> Result<Self, JoinTokenError> {
         let text = text.trim();
         if text.is_empty() {
@@ -163,13 +163,13 @@ impl JoinToken {
             return Err(JoinTokenError::TooLong);
         }
         let Some(rest) = text.strip_prefix(PREFIX) else {
-            // `opt_jo` is the start of a token, not something else.
+            // A partial prefix such as `opt_jo` is a truncated token.
             return Err(if PREFIX.starts_with(text) { JoinTokenError::CutOff } else { JoinTokenError::Prefix });
         };
         if let Some(found) = rest.chars().find(|c| !matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_')) {
             return Err(JoinTokenError::Character { found });
         }
-        // The body may hold `_` too, so a token cut inside it still has a last part: of the wrong shape.
+        // The body can contain `_` too, so a truncated token may still have a last part, but with the wrong shape.
         let (payload, sum) = rest.rsplit_once('_').ok_or(JoinTokenError::CutOff)?;
         if sum.len() != CHECKSUM_DIGITS {
             return Err(JoinTokenError::CutOff);
@@ -180,7 +180,7 @@ impl JoinToken {
         }
         let malformed = |what: String| JoinTokenError::Malformed(what);
         let bytes = URL_SAFE_NO_PAD.decode(payload).map_err(|e| malformed(e.to_string()))?;
-        /// The format number alone, so that a later format is named and not called malformed.
+        /// Only the format number, so that a newer format is reported as unsupported instead of malformed.
         #[derive(Deserialize)]
         struct Head {
             v: u8,
@@ -210,7 +210,7 @@ impl JoinToken {
         })
     }
 
-    /// Refuses a token that has expired by our own clock. The servers check again by theirs.
+    /// Fails if the token has expired by the local clock. The servers check again with their own clocks.
     pub fn check(&self, now: Timestamp) -> Result<(), JoinTokenError> {
         if now >= self.expires_at {
             return Err(JoinTokenError::Expired { at: self.expires_at, ago: now.since(self.expires_at) });

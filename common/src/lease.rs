@@ -1,22 +1,22 @@
-//! How long an exclusive copy may run without a word of a server, and when it may be started elsewhere.
+//! Lease timing for exclusive replicas: how long one may run without a renewal, and when it may start on another node.
 //!
 //! ```text
-//!  agent   asks at t ───────────────► the copy may run until t + LEASE: its runner kills it then, agent or not
-//!  server        hears it at h >= t
-//!  leader                 no server has heard the node: it is down at d > h ─── FENCED_AFTER ───► another copy starts
+//!  agent   requests at t ───────────► the replica may run until t + LEASE; its runner kills it then, even without the agent
+//!  server        receives it at h >= t
+//!  leader                 no server hears from the node: marked down at d > h ─── FENCED_AFTER ───► a replacement starts
 //! ```
-//! As d is later than any h, and each side measures with a clock that counts suspend, [`FENCED_AFTER`] beyond [`LEASE`] is all
-//! that killing may take. No two clocks are compared.
+//! Since d is later than any h, and both sides use clocks that count suspend, killing the replica may take up to
+//! [`FENCED_AFTER`] minus [`LEASE`]. Clocks on different hosts are never compared.
 
 use std::time::Duration;
 
-/// So long after a question that was heard its copies may run.
+/// How long a node's exclusive replicas may run after it sent a lease request that was granted.
 pub const LEASE: Duration = Duration::from_secs(8);
-/// So long after a node was declared down nothing exclusive runs there any more.
+/// The time after a node is marked down by which its exclusive replicas are guaranteed to have stopped.
 pub const FENCED_AFTER: Duration = Duration::from_secs(10);
-/// How often an agent with exclusive copies asks.
+/// How often an agent with exclusive replicas renews its lease.
 pub const ASK_EVERY: Duration = Duration::from_secs(1);
-/// A copy is started only with so much of a lease left.
+/// The minimum remaining lease time for starting a replica.
 pub const START_LEFT: Duration = Duration::from_secs(4);
 
 const _: () = assert!(FENCED_AFTER.as_secs() >= LEASE.as_secs() + 2, "killing takes time");

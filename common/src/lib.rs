@@ -1,8 +1,7 @@
-//! What every part of Optimus shares: ids, units, the workload spec, the API types, the agent
-//! protocol and the codec.
+//! Types shared by all Optimus crates: IDs, units, the workload spec, the API types, the agent protocol and the codec.
 //!
-//! Pure: nothing here reads a clock, draws a random number, opens a file or a socket. The real side
-//! of the traits in [`env`] and [`disk`] is in `optimus-host`; a simulator may supply its own.
+//! This crate does no I/O: it reads no clock, draws no random numbers, and opens no files or sockets. `optimus-host`
+//! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
 
 pub mod api;
 pub mod artifact;

@@ -1,15 +1,15 @@
-//! What lines of output are searched for. Checked where it is asked for, and used on the nodes.
+//! Regular expressions for searching logs. They are validated when requested and evaluated on the nodes.
 
 use regex::{Regex, RegexBuilder};
 
-/// Longest expression, and most memory that one takes: they come from users.
+/// Maximum length and compiled size of a pattern, since patterns are user input.
 const LENGTH_MAX: usize = 1000;
 const SIZE_MAX: usize = 1 << 20;
 
-/// Reads an expression.
+/// Compiles a pattern.
 ///
 /// # Errors
-/// What is wrong with it, on one line.
+/// Returns a one-line description of the problem.
 pub fn pattern(text: &str) -> Result<Regex, String> {
     if text.len() > LENGTH_MAX {
         return Err(format!("longer than {LENGTH_MAX} bytes"));

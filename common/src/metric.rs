@@ -1,10 +1,10 @@
-//! Which figures are kept.
+//! The metrics that are recorded for hosts and replicas, and their units.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a value counts.
+/// The unit of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
@@ -14,13 +14,13 @@ pub enum Unit {
     Bytes,
     BytesPerSecond,
     Count,
-    /// Hundredths, such as of a load average.
+    /// Hundredths, as used for the load average.
     Hundredths,
 }
 
 macro_rules! metrics {
     ($($(#[doc = $doc:literal])+ $name:ident = $id:literal, $word:literal, $unit:ident;)+) => {
-        /// One figure of a subject. The numbers are stored and never change their meaning.
+        /// A metric of a host or replica. The numeric IDs are stored and never change meaning.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema)]
         #[serde(rename_all = "snake_case")]
         #[repr(u8)]
@@ -32,7 +32,7 @@ macro_rules! metrics {
             pub fn from_id(id: u8) -> Option<Metric> {
                 match id { $($id => Some(Metric::$name),)+ _ => None }
             }
-            /// As it is written in queries.
+            /// Returns the name used in queries.
             pub fn word(self) -> &'static str {
                 match self { $(Metric::$name => $word),+ }
             }
@@ -44,41 +44,41 @@ macro_rules! metrics {
 }
 
 metrics! {
-    /// CPU time used since the sample before.
+    /// CPU usage since the previous sample.
     Cpu = 1, "cpu", Millicores;
-    /// Time a quota held it back: may exceed 1000 with several threads.
+    /// Share of time throttled by the CPU quota. It can exceed 1000 with several threads.
     CpuThrottled = 2, "cpu_throttled", Permille;
-    /// Memory that cannot be taken back without harm: in use without the inactive file cache.
+    /// The working set: memory in use, excluding inactive file cache.
     MemoryWorking = 3, "memory_working", Bytes;
-    /// All memory charged, with the file cache.
+    /// All charged memory, including file cache.
     Memory = 4, "memory", Bytes;
-    /// The most memory charged at once so far.
+    /// Peak charged memory.
     MemoryPeak = 5, "memory_peak", Bytes;
-    /// Processes killed for want of memory so far.
+    /// Total number of processes killed by the OOM killer.
     OomKills = 6, "oom_kills", Count;
     /// Processes and threads.
     Pids = 7, "pids", Count;
     /// Open files of all processes.
     Fds = 8, "fds", Count;
-    /// From disks.
+    /// Disk read throughput.
     IoRead = 9, "io_read", BytesPerSecond;
-    /// To disks.
+    /// Disk write throughput.
     IoWrite = 10, "io_write", BytesPerSecond;
-    /// By interfaces that reach other hosts.
+    /// Receive throughput on external network interfaces.
     NetReceive = 11, "net_receive", BytesPerSecond;
-    /// By interfaces that reach other hosts.
+    /// Transmit throughput on external network interfaces.
     NetTransmit = 12, "net_transmit", BytesPerSecond;
-    /// Share of time some process waited for CPU (pressure stall information).
+    /// Share of time during which some process was stalled on CPU (pressure stall information).
     PressureCpu = 13, "pressure_cpu", Permille;
-    /// Likewise, for memory.
+    /// Share of time during which some process was stalled on memory.
     PressureMemory = 14, "pressure_memory", Permille;
-    /// Likewise, for disks.
+    /// Share of time during which some process was stalled on I/O.
     PressureIo = 15, "pressure_io", Permille;
-    /// Load average of one minute. Host only.
+    /// One-minute load average. Host only.
     Load = 16, "load", Hundredths;
-    /// Bytes used on the file system of the agent's data. Host only.
+    /// Bytes used on the file system that holds the agent's data. Host only.
     Disk = 17, "disk", Bytes;
-    /// Bytes left there for us. Host only.
+    /// Bytes available on that file system. Host only.
     DiskFree = 18, "disk_free", Bytes;
 }
 

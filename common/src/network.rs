@@ -1,4 +1,4 @@
-//! Addresses with the same first bits.
+//! IP networks in CIDR notation.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,13 +7,13 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `10.0.0.0/8`, or one address.
+/// An IP network in CIDR notation, such as `10.0.0.0/8`, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, example = "10.0.0.0/8")]
 pub struct Network((IpAddr, u8));
 
-/// Why a text is not a [`Network`].
+/// An error from parsing a [`Cidr`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is neither an address nor a network such as 10.0.0.0/8")]
 pub struct BadNetwork(String);
@@ -55,7 +55,7 @@ impl fmt::Display for Network {
 }
 
 impl Network {
-    /// Whether an address is one of them. One of IPv4 may be written as IPv6.
+    /// Returns whether the network contains `address`. IPv4-mapped IPv6 addresses are treated as IPv4.
     pub fn holds(&self, address: IpAddr) -> bool {
         let (ours, bits) = self.0;
         let same = |ours: &[u8], theirs: &[u8]| {
@@ -70,7 +70,8 @@ impl Network {
     }
 }
 
-/// Stands for all addresses of whoever has this one: of IPv6 that is its /64.
+/// Returns one address that represents all addresses of the same client: the /64 prefix for IPv6, and the address
+/// itself for IPv4.
 pub fn holder(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {

@@ -1,4 +1,4 @@
-//! Names of people and of what acts for them.
+//! Names of users and of the programs that act for them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,23 +6,25 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Longest name of a user.
+/// Maximum length of a user name.
 pub const USER_NAME_MAX: usize = 128;
 
-/// The name of a user, as an identity provider may give it, too: `ana`, `ana@example.com`. Always lower case, so that nobody
-/// can be taken for another.
+/// A user name, which may come from an identity provider, such as `ana` or `ana@example.com`. It is always lower case,
+/// so that one user cannot impersonate another.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = String, pattern = "^[a-z0-9][a-z0-9._@+-]{0,127}$")]
 pub struct UserName(Arc<str>);
 
-/// Why a text is not a [`UserName`].
+/// An error from parsing a [`UserName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a user's name is 1 to {USER_NAME_MAX} of a-z, 0-9 and . _ @ + -, beginning with a letter or digit")]
 pub struct BadUserName;
 
 impl UserName {
+    /// Validates `text` as a user name.
+    ///
     /// # Errors
-    /// When it holds other characters, or too many.
+    /// Fails if the name is empty, too long or contains other characters.
     pub fn new(text: &str) -> Result<Self, BadUserName> {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         let good = (1..=USER_NAME_MAX).contains(&text.len())

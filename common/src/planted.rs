@@ -1,22 +1,22 @@
-//! Bugs planted on purpose, by which the simulator proves that it finds bugs.
+//! Deliberately injected bugs, which show that the simulator can find bugs.
 //!
-//! They exist only in builds with debug assertions; one is chosen at run time by [`choose`], which only the simulator calls.
-//! In what is released [`planted`] is the constant `false`, and what it guards is not compiled in.
-//! `tests/simulation/planted.txt` lists them with the seed that finds each.
+//! They exist only in builds with debug assertions. The simulator, and nothing else, selects one at runtime with
+//! [`inject_bug`]. In a release build, [`is_injected`] is constant `false` and the code that it guards is compiled out.
+//! `tests/simulation/planted.txt` lists each bug with the seed that finds it.
 
 use std::sync::OnceLock;
 
 static CHOSEN: OnceLock<String> = OnceLock::new();
 
-/// Plants the bug of that name in this process. The first call counts.
+/// Enables the named bug in this process. Only the first call has an effect.
 ///
-/// Returns whether this build has planted bugs at all.
+/// Returns whether this build supports injected bugs.
 pub fn choose(name: &str) -> bool {
-    let _ = CHOSEN.set(name.to_owned()); // a second choice would make the run irreproducible
+    let _ = CHOSEN.set(name.to_owned()); // changing the bug would make the run irreproducible
     cfg!(debug_assertions)
 }
 
-/// Whether the bug of that name is planted in this process.
+/// Returns whether the named bug is enabled in this process.
 #[inline]
 pub fn planted(name: &str) -> bool {
     cfg!(debug_assertions) && CHOSEN.get().is_some_and(|chosen| chosen == name)

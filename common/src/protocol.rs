@@ -1,16 +1,17 @@
-//! What servers and agents say to each other over QUIC.
+//! The QUIC protocol between servers and agents.
 //!
-//! One connection per agent, ALPN [`ALPN_AGENT`], mTLS with the cluster CA. The agent opens a
-//! bidirectional **control stream** and sends [`Hello`]; the server answers [`Welcome`] (or
-//! [`Refused`] and closes). After that the server sends [`Desired`], [`DesiredChange`] and [`Ping`]; the agent sends
-//! [`Report`] and [`Pong`]. The server opens further bidirectional streams for requests to the agent
-//! ([`LogRequest`]), each answered on its own stream.
+//! Each agent has one connection, with ALPN [`ALPN_AGENT`] and mTLS using the cluster CA. The agent opens a
+//! bidirectional **control stream** and sends [`Hello`]. The server replies with [`Welcome`], or sends
+//! [`PeerRejection`] and closes. The server then sends [`DesiredSetFrame`], [`DesiredSetDelta`] and [`Ping`], and the
+//! agent sends [`Report`] and [`Pong`]. For each request to the agent, such as [`LogRequest`], the server opens another
+//! bidirectional stream, which also carries the response.
 //!
-//! Redeeming a join token uses ALPN [`ALPN_JOIN`] (server authenticated by its pinned CA, no client
-//! certificate) and one bidirectional stream: [`JoinRequest`] then [`JoinAnswer`] or [`Refused`].
+//! Redeeming a join token uses ALPN [`ALPN_JOIN`], where the server is authenticated by its pinned CA and there is no
+//! client certificate. One bidirectional stream carries a [`JoinRequest`], then a [`JoinResponse`] or
+//! [`PeerRejection`].
 //!
-//! Frames are those of [`crate::codec`]: bincode, positional. Values that grow with time (spec, status,
-//! node facts) travel as MessagePack inside a [`Blob`], so an agent may be one release behind.
+//! Frames use the positional bincode encoding of [`crate::codec`]. Values that gain fields over time (spec, status and
+//! node fingerprint) are sent as MessagePack inside a [`Blob`], so an agent can be one release behind.
 
 use std::collections::BTreeSet;
 
@@ -28,40 +29,40 @@ use crate::usage::{HistoryAnswer, HistoryRequest, Usage, UsageEvery};
 pub const ALPN_AGENT: &[u8] = b"optimus-agent/1";
 pub const ALPN_JOIN: &[u8] = b"optimus-join/1";
 pub const ALPN_RAFT: &[u8] = b"optimus-raft/1";
-/// Servers passing requests on to agents that are connected to another one.
+/// The ALPN for relaying requests to agents that are connected to another server.
 pub const ALPN_RELAY: &[u8] = b"optimus-relay/1";
 
-/// Versions of the agent protocol this build speaks, oldest and newest.
+/// The oldest and newest agent protocol versions that this build supports.
 ///
-/// 2: the server tells the agent the addresses of all servers ([`Servers`]).
-/// 3: the server tells which CAs to trust ([`Trust`]), and pongs carry the agent's clock ([`ClockPong`]).
-/// 4: agents tell what they use ([`Usage`]) and answer for its history ([`HistoryRequest`]).
-/// 5: agents let people into copies ([`Attach`]) fetch artifacts ([`ArtifactRequest`]), and back up
-///    data and restore it ([`BackupOrder`]), and build sources ([`BuildOrder`]). They ask for leases ([`LeaseAsk`]).
-///    The server tells where services are that files of copies name ([`Services`]).
-/// 6: of a desired set the server sends what is another than in the one before ([`DesiredChange`]).
+/// - 2: the server sends the addresses of all servers ([`ServerList`]).
+/// - 3: the server sends the CAs to trust ([`TrustBundle`]), and pongs carry the agent's clock ([`ClockPong`]).
+/// - 4: agents report resource usage ([`UsageReport`]) and serve its history ([`HistoryRequest`]).
+/// - 5: agents support attaching to replicas ([`Attach`]), fetching artifacts ([`ArtifactRequest`]), backup and restore
+///   ([`BackupRequestFrame`]), builds ([`BuildRequestFrame`]) and leases ([`LeaseRequest`]). The server sends the
+///   addresses of services that config files refer to ([`ServiceList`]).
+/// - 6: the server sends desired sets as deltas ([`DesiredSetDelta`]).
 pub const PROTOCOL: (u16, u16) = (1, 6);
-/// First version with [`Servers`].
+/// First version with [`ServerList`].
 pub const VERSION_SERVERS: u16 = 2;
-/// First version with [`Trust`], [`Trusting`] and [`ClockPong`].
+/// First version with [`TrustBundle`], [`TrustBundleAck`] and [`ClockPong`].
 pub const VERSION_TRUST: u16 = 3;
-/// First version with [`Usage`] and [`HistoryRequest`].
+/// First version with [`UsageReport`] and [`HistoryRequest`].
 pub const VERSION_USAGE: u16 = 4;
-/// First version with [`ArtifactRequest`] and [`Services`].
+/// First version with [`ArtifactRequest`] and [`ServiceList`].
 pub const VERSION_ARTIFACTS: u16 = 5;
-/// First version with [`DesiredChange`].
+/// First version with [`DesiredSetDelta`].
 pub const VERSION_CHANGES: u16 = 6;
-/// Most CAs told at once.
+/// Maximum number of CAs in a trust bundle.
 pub const ROOTS_MAX: usize = 4;
 
-/// Most allocations in one desired set.
+/// Maximum number of allocations in a desired set.
 pub const ALLOCS_PER_NODE_MAX: usize = 4096;
-/// Longest status of one allocation, as MessagePack. A longer one is neither sent nor taken.
+/// Maximum size of an allocation's status as MessagePack. A larger status is neither sent nor accepted.
 pub const STATUS_MAX: usize = 64 << 10;
-/// Most bytes of text from a workload inside a reason or status.
+/// Maximum size of workload-supplied text in a reason or status, in bytes.
 pub const TEXT_MAX: usize = 512;
 
-/// MessagePack of a value that may gain fields.
+/// A MessagePack-encoded value, for types that may gain fields in later releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blob(pub Vec<u8>);
 
@@ -80,11 +81,11 @@ macro_rules! messages {
         #[derive(Debug, Clone, PartialEq)]
         $vis enum $name { $($variant($variant)),+ }
         impl $name {
-            /// The whole frame.
+            /// Encodes the message as a complete frame.
             pub fn encode(&self) -> Vec<u8> {
                 match self { $($name::$variant(m) => codec::frame($kind, $version, m)),+ }
             }
-            /// Reads the payload of a frame whose head said `kind` and `version`.
+            /// Decodes the payload of a frame with the given `kind` and `version`.
             pub fn decode(kind: u16, version: u16, payload: &[u8]) -> Result<Self, DecodeError> {
                 match (kind, version) {
                     $(($kind, $version) => Ok($name::$variant(codec::from_wire(payload)?)),)+
@@ -150,16 +151,16 @@ messages! {
     }
 }
 
-/// First frame of an agent.
+/// The first frame that an agent sends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Oldest and newest protocol version the agent speaks.
+    /// The oldest and newest protocol versions that the agent supports.
     pub versions: (u16, u16),
     /// Must equal the node id in the certificate.
     pub node: NodeId,
-    /// Generation of the desired set the agent holds (0: none).
+    /// Generation of the agent's current desired set, or 0 if it has none.
     pub generation: u64,
-    /// [`NodeFacts`].
+    /// An encoded [`NodeFingerprint`].
     pub facts: Blob,
 }
 
@@ -167,28 +168,28 @@ pub struct Hello {
 pub struct Welcome {
     pub version: u16,
     pub cluster: ClusterId,
-    /// How often the agent must be heard (a report or a pong).
+    /// The heartbeat interval. The agent must send a report or a pong at least this often.
     pub heartbeat: Span,
 }
 
-/// Why the other side is sent away. The connection closes after it.
+/// The reason why the peer is rejected. The connection closes after this frame.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Refused {
     pub code: String,
     pub message: String,
 }
 
-/// The whole set of allocations a node should hold. Replaces any older one.
+/// The complete set of allocations that a node should have. It replaces any older set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Desired {
-    /// Raft index the set was read at. A set with a generation older than the one held is refused.
+    /// The Raft index at which the set was read. The agent rejects a set that is older than its current one.
     pub generation: u64,
-    /// By id.
+    /// The allocations, sorted by ID.
     pub allocs: Vec<DesiredAlloc>,
 }
 
 impl Desired {
-    /// Makes it the set that follows.
+    /// Applies a delta, which turns this set into the next one.
     pub fn change(&mut self, change: DesiredChange) {
         let DesiredChange { generation, allocs, gone } = change;
         let outdated: BTreeSet<AllocId> = allocs.iter().map(|alloc| alloc.id).chain(gone).collect();
@@ -199,14 +200,14 @@ impl Desired {
     }
 }
 
-/// What is another in a desired set than in the one sent before on the same stream.
+/// The difference between a desired set and the previous one sent on the same stream.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DesiredChange {
-    /// That of the set which it makes.
+    /// Generation of the resulting set.
     pub generation: u64,
-    /// Allocations that are new, or no longer as they were.
+    /// Allocations that were added or changed.
     pub allocs: Vec<DesiredAlloc>,
-    /// Allocations that are in the set no more.
+    /// Allocations that were removed.
     pub gone: Vec<AllocId>,
 }
 
@@ -214,15 +215,15 @@ pub struct DesiredChange {
 pub struct DesiredAlloc {
     pub id: AllocId,
     pub key: WorkloadKey,
-    /// Slot of the copy: 0 to copies-1.
+    /// The replica's slot, from 0 to the number of replicas minus 1.
     pub index: u32,
-    /// Release number the copy belongs to.
+    /// The replica's release number.
     pub release: u64,
-    /// False: stop it, keep its records until the server drops it from the set.
+    /// If false, the agent stops the allocation but keeps its records until it is removed from the set.
     pub run: bool,
     /// Host port of each port of the spec, in the spec's order.
     pub ports: Vec<(String, u16)>,
-    /// [`WorkloadSpec`].
+    /// An encoded [`WorkloadSpec`].
     pub spec: Blob,
 }
 
@@ -232,39 +233,39 @@ impl DesiredAlloc {
     }
 }
 
-/// What changed on a node since the last report (all of it in the first one of a session).
+/// The changes on a node since its last report. The first report of a session contains the full state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// Generation of the desired set the agent works on.
+    /// Generation of the desired set that the agent is applying.
     pub generation: u64,
-    /// Each an [`AllocStatus`].
+    /// Encoded [`AllocStatus`] values.
     pub statuses: Vec<Blob>,
     /// Allocations the agent has stopped, cleaned up and forgotten.
     pub gone: Vec<AllocId>,
 }
 
-/// The node's facts have changed since the greeting.
+/// Reports that the node's fingerprint has changed since [`Hello`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FactsNow {
-    /// [`NodeFacts`].
+    /// An encoded [`NodeFingerprint`].
     pub facts: Blob,
 }
 
-/// Has an agent get what copies of a workload will run from, the image or the artifact, before any is placed there.
+/// Asks an agent to download a workload's image or artifact before any replica is placed on its node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fetch {
-    /// [`WorkloadSpec`].
+    /// An encoded [`WorkloadSpec`].
     pub spec: Blob,
 }
 
-/// The answer, when it is there or was given up.
+/// The response to a [`PrefetchRequestFrame`], sent when the download has completed or failed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fetched {
-    /// Why it is not there, as the end of a sentence about the node.
+    /// The reason for a failure, phrased as the end of a sentence about the node.
     pub error: Option<String>,
 }
 
-/// Has an agent delete a volume with all that is in it.
+/// Asks an agent to delete a volume and its data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeErase {
     pub project: Name,
@@ -272,10 +273,10 @@ pub struct VolumeErase {
     pub name: Name,
 }
 
-/// The answer, when it is gone or could not be deleted.
+/// The response to a [`VolumeDeleteRequest`], sent when the deletion has completed or failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeErased {
-    /// Why it is still there, or a part of it.
+    /// The reason why the volume was not fully deleted.
     pub error: Option<String>,
 }
 
@@ -288,41 +289,41 @@ pub struct Pong {
     pub n: u64,
 }
 
-/// The CAs an agent shall trust from now on, and no others. After the welcome and at each change.
+/// The complete set of CAs that an agent must trust. Sent after [`Welcome`] and on each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
-    /// Grows with each step of each rotation; an agent takes no older word than it has, from a server that lags.
+    /// Increases with each step of each CA rotation, so that an agent can ignore an older bundle from a lagging server.
     pub progress: u64,
-    /// Certificates in DER, at most [`ROOTS_MAX`]; the one that signs first. An agent whose certificate another one signed
-    /// renews it.
+    /// Up to [`ROOTS_MAX`] DER certificates, with the signing CA first. An agent renews its certificate if a different
+    /// CA signed it.
     pub roots: Vec<Vec<u8>>,
 }
 
-/// What an agent trusts, told once it is durable: after each [`Trust`] and each renewal.
+/// Reports the CAs that an agent trusts. Sent after each [`TrustBundle`] and each renewal, once the change is durable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trusting {
-    /// SHA-256 of each CA certificate it trusts.
+    /// SHA-256 of each trusted CA certificate.
     pub roots: Vec<[u8; 32]>,
-    /// SHA-256 of the CA certificate that signed the one it holds.
+    /// SHA-256 of the CA certificate that signed the agent's certificate.
     pub signer: [u8; 32],
 }
 
-/// A pong with the agent's clock, from which the server tells how far it is off.
+/// A pong that carries the agent's clock, from which the server estimates clock skew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockPong {
     pub n: u64,
-    /// The agent's wall clock as it answers.
+    /// The agent's wall-clock time when it replied.
     pub at: Timestamp,
 }
 
-/// Asks for the lease of the node's exclusive copies, every second while it has any. See [`crate::lease`].
+/// Requests a lease for the node's exclusive replicas. Sent every second while there are any. See [`crate::lease`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAsk {
-    /// The agent's own clock as it asks, in milliseconds; nobody else reads it.
+    /// The agent's clock at the time of the request, in milliseconds. Only the agent interprets it.
     pub at: u64,
 }
 
-/// The server has heard the question asked `at`, and the node counts as up.
+/// Grants the lease request that was sent at `at`. The node is considered up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
     pub at: u64,
@@ -344,36 +345,37 @@ pub struct JoinRequest {
 pub struct JoinAnswer {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// DER.
+    /// The node's certificate, in DER.
     pub certificate: Vec<u8>,
     pub ca: Vec<u8>,
 }
 
-/// Redeems a server's join token, on the same stream as an agent's.
+/// Redeems a server's join token. It uses the same kind of stream as an agent's [`JoinRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServerJoinRequest {
-    /// Oldest and newest version of this exchange.
+    /// The oldest and newest supported versions of this exchange.
     pub versions: (u16, u16),
     pub token_id: String,
     pub secret: String,
-    /// PKCS#10 request in DER; only its public key is used. The key stays the server's for its life.
+    /// PKCS#10 request in DER. Only its public key is used, and the server never changes that key.
     pub csr: Vec<u8>,
-    /// MessagePack of what the server says of itself.
+    /// The joining server's description of itself, as MessagePack.
     pub server: Blob,
 }
 
-/// What makes a server one of the cluster. It holds the root key: sent only to the holder of a server's token.
+/// The credentials that a new server needs. It includes the root key, so it is sent only to the holder of a server join
+/// token.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServerJoinAnswer {
-    /// The Raft id given to it.
+    /// The Raft ID assigned to the new server.
     pub server: u64,
-    /// MessagePack of the cluster's row, with the CA's sealed key.
+    /// The cluster's record as MessagePack, including the encrypted CA key.
     pub cluster: Blob,
-    /// The text of the root key's file.
+    /// The contents of the root key file.
     pub root_key: Vec<u8>,
-    /// The text of the administrator's token.
+    /// The admin token.
     pub admin_token: String,
-    /// The servers it will talk to, MessagePack.
+    /// The new server's peers, as MessagePack.
     pub servers: Blob,
 }
 
@@ -383,8 +385,8 @@ impl std::fmt::Debug for ServerJoinAnswer {
     }
 }
 
-/// A fresh certificate for the same node and the same key, on the control stream. With a certificate
-/// that expired it is the first and only message, instead of [`Hello`].
+/// Requests a new certificate for the same node and key, on the control stream. An agent with an expired certificate
+/// sends this instead of [`Hello`], as its only message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RenewRequest {
     pub csr: Vec<u8>,
@@ -395,36 +397,36 @@ pub struct RenewAnswer {
     pub ca: Vec<u8>,
 }
 
-/// Where the cluster's servers are: after the welcome, and whenever that changes. From [`VERSION_SERVERS`] on.
+/// The addresses of the cluster's servers. Sent after [`Welcome`] and on each change, since [`VERSION_SERVERS`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Servers {
-    /// `host:port` of each; at most [`SERVERS_MAX`](crate::join_token::SERVERS_MAX), never empty.
+    /// The `host:port` of each server. Never empty, and at most [`SERVERS_MAX`](crate::join_token::SERVERS_MAX).
     pub addresses: Vec<String>,
 }
 
-/// Where the copies of workloads are that files of the agent's own copies name: all of them, before the desired set that needs
-/// them and whenever one changes.
+/// The endpoints of all services that the config files of the agent's replicas refer to. Sent in full before the
+/// desired set that needs them, and on each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
-    /// A list of [`Service`](crate::template::Service).
+    /// An encoded list of [`Service`](crate::template::Service).
     pub services: Blob,
 }
 
-/// Asks an agent for the output of one allocation.
+/// Requests the logs of one allocation from an agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LogRequest {
     pub alloc: AllocId,
     /// Only lines from this time on.
     pub since: Option<Timestamp>,
-    /// Only the last so many lines of what is there (0: none; unset: all).
+    /// Return only this many of the most recent existing lines. 0 means none, and unset means all.
     pub tail: Option<u32>,
     pub follow: bool,
-    /// Only lines in which this expression is found. Never in this message but beside it, in [`LogSearch`].
+    /// Return only lines that match this pattern. It is not serialized here, but sent in [`LogSearch`].
     #[serde(skip)]
     pub grep: Option<String>,
 }
 
-/// A [`LogRequest`] for lines in which an expression is found. The last so many lines are those of them.
+/// A [`LogRequest`] with a search pattern. `tail` counts only matching lines.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LogSearch {
     pub request: LogRequest,
@@ -437,14 +439,15 @@ impl From<LogSearch> for LogRequest {
     }
 }
 
-/// Goes into a copy; then pieces go both ways. See [`crate::attach`].
+/// Attaches to a replica. [`StreamChunk`]s then flow in both directions. See [`crate::attach`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attach {
     pub alloc: AllocId,
-    /// [`Ask`](crate::attach::Ask)
+    /// An encoded [`AttachRequest`](crate::attach::AttachRequest).
     pub ask: Blob,
 }
 
+/// A chunk of data on one channel of an attach stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
     /// One of [`channel`](crate::attach::channel).
@@ -453,56 +456,58 @@ pub struct Piece {
     pub bytes: Vec<u8>,
 }
 
-/// Asks an agent for something to do with backups, or how that is going. The same order again, by its id, is the same work.
+/// Asks an agent to start a backup operation or report its progress. Requests with the same ID refer to the same
+/// operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupOrder {
-    /// [`crate::backup::Order`].
+    /// An encoded [`crate::backup::BackupRequest`].
     pub order: Blob,
 }
 
-/// How it is going; the last one says how it ended.
+/// A progress update for a backup operation. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BackupWord {
-    /// [`crate::backup::Line`].
+    /// An encoded [`crate::backup::BackupEvent`].
     pub line: Blob,
 }
 
-/// An agent asks for a repository that another node keeps. What follows [`RepositoryReady`] is between the two.
+/// An agent's request to open a repository hosted by another node. After [`RepositoryReady`], the stream connects the
+/// two nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryOpen {
     pub workload: WorkloadKey,
-    /// What it is needed for: something that this agent was asked to do.
+    /// The backup operation that needs the repository. It must be assigned to this agent.
     pub run: RunId,
-    /// The place, as the policy has it: `node:NAME`.
+    /// The destination, as written in the policy: `node:NAME`.
     pub to: String,
 }
 
-/// A server asks an agent to let somebody into a repository it keeps.
+/// A server's request to an agent to serve one of its hosted repositories on this stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryServe {
     pub project: Name,
     pub environment: Name,
 }
 
-/// The repository is open: from here on the stream is the keeper's.
+/// Confirms that the repository is open. The rest of the stream carries the hosting node's storage protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryReady {}
 
-/// Asks an agent for something to do with builds, or how that is going. The same order again, by its id, is the same work.
+/// Asks an agent to start or cancel a build, or report its progress. Requests with the same ID refer to the same build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildOrder {
-    /// [`crate::build::Ask`].
+    /// An encoded [`crate::build::BuildRequest`].
     pub ask: Blob,
 }
 
-/// How it is going; the last one says how it ended.
+/// A progress update for a build. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildWord {
-    /// [`crate::build::Word`].
+    /// An encoded [`crate::build::BuildUpdate`].
     pub word: Blob,
 }
 
-/// [`LogRequest`] for what a build printed.
+/// Like [`LogRequest`], for the output of a build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BuildLogRequest {
     pub build: BuildId,
@@ -510,8 +515,9 @@ pub struct BuildLogRequest {
     pub follow: bool,
 }
 
-/// Of an agent, on a stream of its own: a build of its made this artifact. The answer is an [`ArtifactWanted`]; then the
-/// file from that offset on, to the stream's end; then an [`ArtifactTaken`] once most servers have it.
+/// An agent's offer to upload a build's artifact, sent on a dedicated stream. The server replies with
+/// [`ArtifactAccept`], and the agent sends the file from that offset to the end of the stream. The server sends
+/// [`ArtifactAck`] once a majority of servers store it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactOffer {
     pub build: BuildId,
@@ -527,7 +533,7 @@ pub struct ArtifactWanted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactTaken {}
 
-/// A run of log lines; the stream's end is the end of the answer.
+/// A batch of log lines. The response ends when the stream ends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LogChunk {
     pub lines: Vec<LogLine>,
@@ -536,14 +542,14 @@ pub struct LogChunk {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
     pub at: Timestamp,
-    /// False: stdout, true: stderr.
+    /// True for stderr, false for stdout.
     pub stderr: bool,
     pub text: String,
 }
 
 // ---- values inside blobs ------------------------------------------------------------------------
 
-/// What an agent says of its host. Stored in replicated state.
+/// A node's fingerprint: the facts that its agent reports about the host. Stored in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default, utoipa::ToSchema)]
 pub struct NodeFacts {
     /// Host name.
@@ -553,9 +559,9 @@ pub struct NodeFacts {
     pub memory: Bytes,
     pub arch: String,
     pub kernel: String,
-    /// `v1`, `v2`, `hybrid` or `none`.
+    /// The cgroup version: `v1`, `v2`, `hybrid` or `none`.
     pub cgroup: String,
-    /// Limits this node cannot enforce and why, empty when all can be.
+    /// The limits that this node cannot enforce, with the reasons.
     #[serde(default)]
     pub unenforced: Vec<String>,
     /// Names of usable drivers.
@@ -563,47 +569,47 @@ pub struct NodeFacts {
     pub drivers: Vec<String>,
     /// First and last port of the dynamic range.
     pub ports: (u16, u16),
-    /// Address other hosts and users reach its workloads at.
+    /// The address at which other hosts and users reach the node's workloads.
     pub address: String,
     /// Changes at each boot of the host.
     pub boot_id: String,
     #[serde(default)]
     pub labels: std::collections::BTreeMap<String, String>,
-    /// What else the agent found out, by name: `kernel.version`, `os.name`, `driver.nvidia`.
+    /// Other detected attributes, such as `kernel.version`, `os.name` and `driver.nvidia`.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub attributes: std::collections::BTreeMap<String, String>,
-    /// The pool it belongs to; unset: `default`.
+    /// The node's pool. Defaults to `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<crate::Name>,
     /// Size of the disk that workloads use.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub disk: Bytes,
-    /// Free of it when the agent connected, for people; what counts is what is reserved.
+    /// Free disk space when the agent connected. For display only: scheduling uses reservations.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub disk_free: Bytes,
-    /// Kept from workloads, for the host itself.
+    /// Resources reserved for the host itself.
     #[serde(default, skip_serializing_if = "HostReserve::is_none")]
     pub reserved: HostReserve,
-    /// Devices that can be given to copies.
+    /// Devices that can be assigned to replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceGroup>,
-    /// How busy its CPUs were when it connected, in thousandths, in steps of [`LOAD_STEP`].
+    /// CPU utilization when the agent connected, in thousandths, rounded to steps of 250 (`LOAD_STEP`).
     #[serde(default, skip_serializing_if = "is_idle")]
     pub load: u16,
-    /// What is wrong with it now.
+    /// The node's current problems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<NodeCondition>,
 }
 
-/// Something that is wrong with a host. Its words stay the same as long as it lasts.
+/// A problem with a host. Its text does not change while the problem lasts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeCondition {
-    /// `disk_full`, `memory_pressure`, `clock_jump`, `engine_down`
+    /// One of `disk_full`, `memory_pressure`, `clock_jump` or `engine_down`.
     pub kind: String,
     pub what: String,
 }
 
-/// Coarse, so that an agent's facts do not change each time it connects.
+/// The granularity of the reported load. It is coarse so that the fingerprint does not change on every connection.
 pub const LOAD_STEP: u16 = 250;
 
 fn is_zero(bytes: &Bytes) -> bool {
@@ -614,7 +620,7 @@ fn is_idle(load: &u16) -> bool {
 }
 
 impl NodeFacts {
-    /// Without what servers below the cluster version cannot read: all must hold the same rows.
+    /// Removes the fields that are newer than cluster version `version`, because all servers must store identical rows.
     pub fn at_version(mut self, version: u32) -> NodeFacts {
         if version < 3 {
             self.attributes.clear();
@@ -631,7 +637,7 @@ impl NodeFacts {
     }
 }
 
-/// What a node keeps for itself.
+/// The resources that a node reserves for the host itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HostReserve {
     pub cpu: Millicores,
@@ -649,44 +655,44 @@ impl HostReserve {
 /// Devices of one kind with the same attributes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeviceGroup {
-    /// `nvidia`
+    /// The vendor, for example `nvidia`.
     pub vendor: String,
-    /// `gpu`
+    /// The device type, for example `gpu`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// `a100`
+    /// The model, for example `a100`.
     pub name: String,
-    /// What names each of them, unique on the node.
+    /// The ID of each device, unique on the node.
     pub ids: Vec<String>,
-    /// Paths of character devices of each id, if it has any.
+    /// The character device paths for each ID, if any.
     #[serde(default)]
     pub paths: std::collections::BTreeMap<String, Vec<String>>,
     #[serde(default)]
     pub attributes: std::collections::BTreeMap<String, String>,
 }
 
-/// Where a copy stands, as its agent last reported.
+/// The phase of a replica, as last reported by its agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Placed, not yet taken up by the agent.
+    /// Placed, but not yet picked up by the agent.
     Pending,
     /// Being prepared or started.
     Starting,
-    /// The process runs.
+    /// The process is running.
     Running,
-    /// Ended; waits for its next start.
+    /// Exited and waiting to be restarted.
     Backoff,
-    /// Asked to stop.
+    /// Being stopped.
     Stopping,
-    /// Stopped as wished. Terminal.
+    /// Stopped as requested. Terminal.
     Stopped,
-    /// Cannot run here; the control plane must place another. Terminal.
+    /// Cannot run on this node, so the control plane must place a replacement. Terminal.
     Failed,
 }
 
 impl Phase {
-    /// Each in its place: `ALL[phase as usize]` is `phase`.
+    /// All phases, ordered so that `ALL[phase as usize]` is `phase`.
     pub const ALL: [Phase; 7] =
         [Phase::Pending, Phase::Starting, Phase::Running, Phase::Backoff, Phase::Stopping, Phase::Stopped, Phase::Failed];
 
@@ -695,22 +701,22 @@ impl Phase {
     }
 }
 
-/// One allocation as its agent sees it.
+/// The status of an allocation, as observed by its agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllocStatus {
     pub id: AllocId,
-    /// Grows with each change of this status on its node; an older one is ignored.
+    /// Incremented by the node on each change. A status with an older number is ignored.
     pub seq: u64,
     pub phase: Phase,
-    /// Readiness passes (or there is no readiness check and it runs).
+    /// Whether the readiness check passes. Without a check, whether the replica is running.
     pub ready: bool,
-    /// Since when it is ready.
+    /// When the replica became ready.
     #[serde(default)]
     pub ready_since: Option<Timestamp>,
-    /// Why it is not running and ready; unset when all is well.
+    /// The reason why the replica is not running and ready, if any.
     #[serde(default)]
     pub reason: Option<Reason>,
-    /// Starts so far, less one.
+    /// The number of starts after the first.
     pub restarts: u32,
     #[serde(default)]
     pub pid: Option<u32>,
@@ -718,36 +724,36 @@ pub struct AllocStatus {
     pub started_at: Option<Timestamp>,
     #[serde(default)]
     pub last_exit: Option<Exit>,
-    /// Limits asked for that this node does not enforce (only in `dev` without rights).
+    /// Requested limits that this node does not enforce. This only happens in an unprivileged `optimus dev`.
     #[serde(default)]
     pub unenforced: Vec<String>,
     /// The last lines of output, sent with failures only. At most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
     #[serde(default)]
     pub last_lines: Vec<String>,
-    /// The limits it was started with, or was given since. Unset: an older agent does not say.
+    /// The limits currently applied. Unset if the agent is too old to report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,
-    /// What its volumes hold, measured from time to time.
+    /// The usage of the replica's volumes, measured periodically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeUse>,
 }
 
-/// How full a volume is.
+/// The space used by a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub name: Name,
-    /// In steps of a sixteenth or so: a status that changes all the time costs all servers.
+    /// Rounded to steps of about a sixteenth, because every status change is replicated to all servers.
     pub used: Bytes,
-    /// What it may grow to.
+    /// The size limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
-    /// The file system refuses what is beyond.
+    /// Whether the file system enforces the limit.
     #[serde(default)]
     pub enforced: bool,
 }
 
 impl AllocStatus {
-    /// Of an allocation of which nothing is known yet.
+    /// Returns the initial status of an allocation that has not been reported yet.
     pub fn unknown(id: AllocId) -> Self {
         AllocStatus {
             id,
@@ -767,7 +773,7 @@ impl AllocStatus {
         }
     }
 
-    /// How its last run ended, where that went wrong and it has not been ready since.
+    /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.
     fn crashed(&self) -> Option<Reason> {
         let exit = self.last_exit.clone().filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
         Some(match exit.oom {
@@ -776,16 +782,16 @@ impl AllocStatus {
         })
     }
 
-    /// Its reason, unless that only says that it starts and the end of its last run says more.
+    /// Returns the status's reason. If that is only "starting" or absent, the last crash is preferred.
     pub fn why(&self) -> Option<Reason> {
         let starts = matches!(self.reason, None | Some(Reason::Starting));
         self.crashed().filter(|_| starts).or_else(|| self.reason.clone())
     }
 
-    /// Why it is not well: [`Self::why`], with the last line it printed.
+    /// Like [`Self::effective_reason`], with the last log line attached to a failure.
     pub fn trouble(&self) -> Option<Reason> {
         let reason = match &self.reason {
-            // It has only just been started again: a check that fails now says nothing yet.
+            // Right after a restart, the crash is more informative than a failing readiness check.
             Some(Reason::NotReady { .. }) => self.crashed().or_else(|| self.reason.clone())?,
             _ => self.why()?,
         };
@@ -799,11 +805,11 @@ impl AllocStatus {
     }
 }
 
-/// The slot of a release command: the copy in it runs once, as that of a job does, and is called `web-release`.
+/// The slot of a release command. Its replica runs once, like a job's, and has a name such as `web-release`.
 pub const RELEASE_SLOT: u32 = u32::MAX;
-/// Longest last line in a reason, in characters.
+/// Maximum length of the log line in a reason, in characters.
 const LAST_LINE_MAX: usize = 200;
-/// Most log lines that travel with a failure.
+/// Maximum number of log lines sent with a failure.
 pub const LAST_LINES_MAX: usize = 20;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Why something is as it is. One value feeds the log, the API, the CLI and the console.
+//! Structured reasons for the state of a replica, deployment or node. The log, the API, the CLI and the console all use
+//! the same values.
 //!
-//! Each reason has a stable code (`OPT-2101`), a sentence, and a hint for what to do. `optimus
-//! explain CODE` prints [`Code`]. Codes are never reused.
+//! Each reason has a stable code (`OPT-2101`), a message, and a hint about what to do. `optimus explain CODE` prints
+//! the [`Code`]. Codes are never reused.
 
 use std::fmt;
 
@@ -11,21 +12,21 @@ use utoipa::ToSchema;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Exit {
-    /// Exit status, if it left by itself.
+    /// The exit code, if the process exited normally.
     pub code: Option<i32>,
     /// Signal number, if it was killed.
     pub signal: Option<i32>,
-    /// Set when the kernel killed a process of the copy for want of memory in this run.
+    /// Set if the OOM killer killed one of the replica's processes during this run.
     pub oom: Option<Oom>,
     pub at: Timestamp,
-    /// How long it had been running.
+    /// How long the process ran.
     pub ran_for: Span,
 }
 
-/// Facts of an out-of-memory kill.
+/// The details of an out-of-memory kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Oom {
     pub limit: Bytes,
@@ -34,7 +35,7 @@ pub struct Oom {
     pub kills: u64,
 }
 
-/// Why one node cannot take a copy.
+/// The reason why a replica cannot be placed on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
@@ -55,7 +56,7 @@ pub enum Refusal {
     DriverMissing {
         driver: String,
     },
-    /// A rule of the spec and what the node has instead, if it has it at all.
+    /// The node does not meet a constraint. `found` is the node's value, if it has one.
     Constraint {
         rule: String,
         found: Option<String>,
@@ -72,7 +73,7 @@ pub enum Refusal {
         asked: Bytes,
         free: Bytes,
     },
-    /// Of the devices that match, so many are free.
+    /// Too few matching devices are free.
     Devices {
         kind: String,
         asked: u32,
@@ -85,14 +86,14 @@ pub enum Refusal {
         volume: String,
         node: String,
     },
-    /// Another copy has it for itself.
+    /// Another replica has exclusive use of the volume.
     VolumeInUse {
         volume: String,
         by: String,
     },
-    /// Another copy of the workload is there, and it asks for distinct hosts.
+    /// The workload requires distinct hosts, and the node already has one of its replicas.
     DistinctHosts,
-    /// What the project or environment may take together, on all nodes.
+    /// The replica would exceed the quota of its project or environment, which applies across all nodes.
     Quota {
         scope: String,
         what: String,
@@ -101,41 +102,42 @@ pub enum Refusal {
     },
 }
 
-/// How many nodes refused for one reason, for clusters too large to name each.
+/// The number of nodes that are infeasible for the same reason, for clusters too large to list each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RefusalCount {
     pub nodes: u32,
-    /// The node nearest to taking it, and its refusal.
+    /// The node that came closest to fitting, and its reason.
     pub nearest: NodeRefusal,
 }
 
-/// A node and why it cannot take the copy.
+/// A node, and the reason why the replica cannot be placed on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeRefusal {
     pub node: String,
     pub refusal: Refusal,
 }
 
-/// Why a copy, a deployment or a node is not (yet) as wished. Text from outside is bounded by whoever makes the value.
+/// The reason why a replica, deployment or node is not in its desired state. The producer of a reason limits the length
+/// of any external text in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    // placing
+    // Placement.
     NoNodes,
     NoNodeFits {
         nodes: Vec<NodeRefusal>,
-        /// Instead of `nodes`, when there are many.
+        /// A summary that replaces `nodes` when there are many.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         counts: Vec<RefusalCount>,
     },
-    /// What the project or environment may take together is taken.
+    /// The quota of the project or environment is exhausted.
     OverQuota {
         scope: String,
         what: String,
         asked: u64,
         left: u64,
     },
-    /// Placed; the node has not reported yet.
+    /// The replica is placed, but its node has not reported yet.
     WaitingForNode {
         node: String,
     },
@@ -143,7 +145,7 @@ pub enum Reason {
         node: String,
         since: Timestamp,
     },
-    // starting
+    // Startup.
     CommandNotFound {
         command: String,
     },
@@ -173,12 +175,12 @@ pub enum Reason {
         dropped_lines: u64,
     },
     Starting,
-    /// What it runs from is on its way to the node.
+    /// The node is downloading the image or artifact.
     Fetching {
         done: Bytes,
         total: Bytes,
     },
-    // running
+    // Running.
     NotReady {
         probe: String,
         last: String,
@@ -189,7 +191,7 @@ pub enum Reason {
         probe: String,
         last: String,
     },
-    // ended
+    // Exited.
     Exited {
         exit: Exit,
     },
@@ -197,32 +199,32 @@ pub enum Reason {
         exit: Exit,
         oom: Oom,
     },
-    /// Ended several times in a row; the next start is at `next_start`.
+    /// The process exited several times in a row. It will be restarted at `next_start`.
     CrashLoop {
         restarts: u32,
         next_start: Timestamp,
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    /// The copy vanished without an exit record: its supervisor was killed or the host rebooted.
+    /// The replica disappeared without an exit record, because its supervisor was killed or the host rebooted.
     ExitUnknown {
         what: String,
     },
-    // wished
+    // Intentional stops.
     StopRequested,
     Replaced {
         release: u64,
     },
-    /// It gave way to a workload of higher priority.
+    /// The replica was preempted by a workload with a higher priority.
     Preempted {
         by: String,
     },
-    /// It has ended, and its `after_stop` command is at work.
+    /// The replica has exited, and its `after_stop` command is running.
     AfterStopRuns {
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    // deployments
+    // Deployments.
     DeadlinePassed {
         deadline: Span,
         copy: Option<String>,
@@ -233,7 +235,7 @@ pub enum Reason {
         by: u64,
     },
     Cancelled,
-    /// It comes after a workload that is not ready.
+    /// The deployment depends on a workload that is not ready.
     WaitsFor {
         workload: String,
     },
@@ -245,43 +247,43 @@ pub enum Reason {
     Baking {
         until: Timestamp,
     },
-    /// Its copies are worse than those of the release before.
+    /// The new replicas perform worse than those of the previous release.
     AnalysisFailed {
         what: String,
     },
-    /// It failed, and the release before is no other.
+    /// The release failed and cannot be rolled back, because the previous release has the same spec.
     NothingToGoBackTo {
         release: u64,
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    /// Somebody called it off.
+    /// A user aborted the deployment.
     CalledOff {
         why: Option<String>,
     },
-    /// Its environment is protected; without an approval it is called off at `until`.
+    /// The environment is protected. The deployment is cancelled at `until` unless it is approved.
     AwaitingApproval {
         until: Timestamp,
     },
-    /// Its environment takes no deployment now.
+    /// The environment is frozen.
     Frozen {
         until: Timestamp,
         why: Option<String>,
     },
-    /// Nobody approved it in time.
+    /// The deployment was not approved in time.
     NotApproved {
         within: Span,
     },
-    /// The command that runs before the shift ended badly.
+    /// The release command failed.
     ReleaseCommand {
         why: String,
     },
-    /// What the workload needs is not there.
+    /// Something that the workload needs does not exist.
     Missing {
         what: String,
     },
-    // runs of jobs, and nodes
-    /// A try of a job's run took longer than its `timeout`.
+    // Job runs and node maintenance.
+    /// An attempt of a job run exceeded its `timeout`.
     TimedOut {
         after: Span,
     },
@@ -289,78 +291,78 @@ pub enum Reason {
     RunActive {
         run: u64,
     },
-    /// Its node is being emptied.
+    /// The replica's node is being drained.
     Drained {
         node: String,
     },
-    /// The daemon is not for this node, or no longer.
+    /// The node does not match the daemon's placement rules.
     NotForNode {
         node: String,
         why: Refusal,
     },
-    /// The command that runs before the first copy starts is at work.
+    /// The release command, which runs before the first replica starts, is running.
     ReleaseCommandRuns {
         node: String,
         release: u64,
     },
-    /// What a copy printed last before it came to this.
+    /// Another reason, with the replica's last log line attached.
     LastLine {
         #[schema(no_recursion)]
         reason: Box<Reason>,
         line: String,
     },
-    // builds
-    /// What it runs from is being built. Without a node: it waits for one that has time.
+    // Builds.
+    /// The release is being built. If `node` is unset, the build is waiting for a free node.
     Building {
         node: Option<String>,
-        /// The first is 1; 0: it is being prepared.
+        /// The current step, starting at 1. Step 0 is preparation.
         step: u32,
         of: u32,
         /// The command of the step.
         what: String,
     },
-    /// It could not be built, and would not be if it was tried again.
+    /// The build failed, and retrying would not help.
     BuildFailed {
         why: String,
-        /// The end of what the step printed.
+        /// The last lines of the step's output.
         last_lines: Vec<String>,
     },
-    // nodes
-    /// The node's container engine does not answer; its copies are shown as last seen.
+    // Nodes.
+    /// The node's container engine is not responding. Its replicas show their last known state.
     EngineDown {
         error: String,
     },
-    /// It is exclusive, and its node had no word of a server for too long.
+    /// The exclusive replica was killed because its node could not renew its lease.
     LeaseEnded {
         exit: Exit,
     },
-    /// What it wrote to its private tmp is near, or beyond, what it asked for.
+    /// The replica's private tmp directory is near or above its disk limit.
     OverDisk {
         used: Bytes,
         limit: Bytes,
     },
-    /// A volume holds nearly what it may, or more.
+    /// A volume is near or above its size limit.
     VolumeFull {
         volume: String,
         used: Bytes,
         size: Bytes,
     },
-    /// It was started anew because these of its files would come out otherwise.
+    /// The replica was restarted because these config files changed.
     FilesChanged {
         files: String,
     },
-    /// The workload is well, its backups are not.
+    /// The workload is healthy, but its backups have a problem.
     Backups {
         what: String,
     },
 }
 
-/// The registered facts of one code.
+/// A registered error code with its documentation.
 #[derive(Debug, Clone, Copy)]
 pub struct Code {
     pub code: &'static str,
     pub title: &'static str,
-    /// What it means and what to do, for `optimus explain CODE` and `docs/errors/`.
+    /// The meaning and the suggested action, for `optimus explain CODE` and `docs/errors/`.
     pub about: &'static str,
 }
 
@@ -579,7 +581,7 @@ impl Reason {
         }
     }
 
-    /// The cause at the bottom: what a crash loop or a missed deadline stands on.
+    /// Returns the root cause, such as the exit behind a crash loop or missed deadline.
     pub fn root(&self) -> &Reason {
         match self {
             Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root(),
@@ -589,7 +591,7 @@ impl Reason {
         }
     }
 
-    /// Whether the state it explains is a wished or passing one, not a fault.
+    /// Returns whether the reason describes an intended or transient state, as opposed to a failure.
     pub fn is_calm(&self) -> bool {
         matches!(
             self,
@@ -661,12 +663,12 @@ impl fmt::Display for Exit {
     }
 }
 
-/// A span fit for reading: whole seconds from ten seconds on.
+/// Rounds a duration down to whole seconds for display, if it is at least ten seconds.
 fn rounded(span: Span) -> Span {
     if span.0 >= 10_000 { Span(span.0 / 1000 * 1000) } else { span }
 }
 
-/// `SIGKILL` for 9; the number for those without a common name.
+/// Returns a signal's name, such as `SIGKILL` for 9, or its number if it has no common name.
 pub fn signal_name(signal: i32) -> String {
     let name = match signal {
         1 => "SIGHUP",

@@ -1,4 +1,4 @@
-//! The value of a secret, which shows itself to nobody by accident.
+//! A secret value that cannot be logged or serialized by accident.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,32 +6,35 @@ use std::fmt;
 use serde::{Deserialize, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// Longest value, in bytes.
+/// Maximum size of a secret, in bytes.
 pub const SECRET_MAX: usize = 64 << 10;
 
-/// Text without NUL, as it becomes an environment variable. Wiped when dropped; printed as `***`.
+/// A secret. It contains no NUL, so it can be an environment variable. It is zeroed on drop and printed as `***`.
 ///
-/// It cannot be serialised, nor can what holds one: but for fields that say [`sent`], because they are for whoever reads them.
+/// It does not implement `Serialize`. A field that is meant to reach its recipient must opt in with [`sent`].
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SecretValue(Zeroizing<String>);
 
-/// `#[serde(serialize_with = "crate::secret::sent")]`: writes what is secret into something that is sent to those it is for.
+/// Serializes a secret field of a message whose recipient is meant to read it. Use it with `#[serde(serialize_with =
+/// "crate::secret::sent")]`.
 ///
 /// # Errors
-/// Those of the serialiser.
+/// Returns the serializer's errors.
 pub fn sent<T: Sent, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     value.send(to)
 }
 
-/// What [`sent`] writes.
+/// A secret, or a container of secrets, that [`sent`] can serialize.
 pub trait Sent {
+    /// Serializes the secret in plain text.
+    ///
     /// # Errors
-    /// Those of the serialiser.
+    /// Returns the serializer's errors.
     fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
 }
 
-/// Has the serialiser write it.
+/// Adapts a [`SerializeSecret`] value to `Serialize`.
 struct Sending<'a, T>(&'a T);
 
 impl<T: Sent> Serialize for Sending<'_, T> {
@@ -67,7 +70,7 @@ impl<K: Serialize, T: Sent> Sent for BTreeMap<K, T> {
     }
 }
 
-/// Why a text cannot be a secret.
+/// An error from validating a secret value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadSecret {
     #[error("a secret cannot be empty")]
@@ -79,8 +82,10 @@ pub enum BadSecret {
 }
 
 impl SecretValue {
+    /// Validates `text` as a secret.
+    ///
     /// # Errors
-    /// [`BadSecret`]; nothing of the text is in it.
+    /// Returns [`InvalidSecret`], which contains no part of the text.
     pub fn new(text: impl Into<Zeroizing<String>>) -> Result<Self, BadSecret> {
         let text = text.into();
         match text.len() {
@@ -91,7 +96,7 @@ impl SecretValue {
         }
     }
 
-    /// The value itself. Only for sealing it and for the workload it was meant for.
+    /// Returns the plain text. Use it only to encrypt the secret or to deliver it to its workload.
     pub fn reveal(&self) -> &str {
         &self.0
     }

@@ -1,7 +1,7 @@
-//! Templates of configuration files: what they may name, and what comes out. Pure.
+//! Config file templates: static analysis and rendering. This module does no I/O.
 //!
-//! The language is Jinja's, without includes, macros or anything that reaches outside. What it needs is known before it runs:
-//! [`names`] tells the secrets and workloads it speaks of, so that a node is told those and no others.
+//! The language is Jinja, without includes, macros or any external access. [`find_references`] lists the secrets and
+//! workloads that a template uses before it is rendered, so that a node receives only those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,16 +15,16 @@ use zeroize::Zeroizing;
 use crate::ids::{Name, WorkloadKey};
 use crate::secret::SecretValue;
 
-/// Longest file that is made.
+/// Maximum size of a rendered file.
 pub const FILE_MAX: usize = 1 << 20;
-/// What one template may cost: about as many steps, or 64 bytes of memory each.
+/// The cost limit for one template. A unit of fuel is roughly one step or 64 bytes of memory.
 const FUEL: u64 = 500_000;
-/// Longest part of a template in a message.
+/// Maximum length of a template excerpt in an error message.
 const SHOWN_MAX: usize = 80;
-/// What stands for a secret where people look.
+/// The placeholder that replaces a secret in user-visible text.
 pub const MASK: &str = "***";
 
-/// What a template sees, by the names it uses.
+/// The variables that are available to a template.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct View {
     pub project: String,
@@ -39,14 +39,14 @@ pub struct View {
     pub env: BTreeMap<String, String>,
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret: BTreeMap<String, SecretValue>,
-    /// Workloads of the same environment, `-` in their names as `_`: the copies that serve.
+    /// The serving replicas of workloads in the same environment. A `-` in a workload name becomes `_`.
     pub services: BTreeMap<String, Vec<ServiceCopy>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Copy {
     pub id: String,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub name: String,
     pub index: u32,
 }
@@ -70,31 +70,32 @@ impl View {
     }
 }
 
-/// Where one copy of another workload is reached.
+/// The address of one replica of another workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceCopy {
-    /// `db-0`
+    /// The replica name, for example `db-0`.
     pub name: String,
     pub address: String,
-    /// The first of its ports.
+    /// The first of `ports`.
     pub port: u16,
     #[serde(default)]
     pub ports: BTreeMap<String, u16>,
 }
 
-/// The copies of a workload that serve now, as agents are told.
+/// A workload's currently serving replicas, as sent to agents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub key: WorkloadKey,
     pub copies: Vec<ServiceCopy>,
 }
 
-/// A port or workload as a template names it: `-` cannot stand in a name there, and `_` not in one of ours.
+/// Converts a port or workload name to a template identifier. Identifiers cannot contain `-`, and names never contain
+/// `_`.
 pub fn as_named(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// What a template speaks of beyond its own copy.
+/// The secrets and services that a template refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Named {
     pub secrets: BTreeSet<String>,
@@ -104,10 +105,10 @@ pub struct Named {
 const KNOWN: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
 const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 
-/// Reads a template and tells what it names.
+/// Parses a template and returns the secrets and services that it refers to.
 ///
 /// # Errors
-/// For people: what is wrong with it, and in which line.
+/// Returns a human-readable message with the line number.
 pub fn names(template: &str) -> Result<Named, String> {
     let env = environment();
     let compiled = env.template_from_str(template).map_err(|error| explain(template, &error))?;
@@ -131,10 +132,10 @@ pub fn names(template: &str) -> Result<Named, String> {
     Ok(named)
 }
 
-/// What comes out of a template. Every value it names must be there.
+/// Renders a template. Every value that it refers to must be defined.
 ///
 /// # Errors
-/// For people: what is wrong, and in which line. No secret is in it.
+/// Returns a human-readable message with the line number. Secrets are masked.
 pub fn render(template: &str, view: &View) -> Result<Zeroizing<Vec<u8>>, String> {
     let env = environment();
     let failed = |error: Error| masked(explain(template, &error), view);
@@ -157,11 +158,11 @@ fn environment() -> Environment<'static> {
     env
 }
 
-/// The variables that a file of lines `NAME=value` holds. Empty lines and those that begin with `#` say nothing; quotes around
-/// a whole value are not part of it.
+/// Parses a file of `NAME=value` lines into environment variables. Blank lines and lines that start with `#` are
+/// ignored, and quotes around a whole value are removed.
 ///
 /// # Errors
-/// The line that is none, without what stands in it.
+/// Reports the number of the invalid line, without its value.
 pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
     let mut found = Vec::new();
@@ -181,10 +182,10 @@ pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, Strin
     Ok(found)
 }
 
-/// An error as people read it, with the part of the template it is about.
+/// Formats a template error for display, with the relevant excerpt.
 fn explain(template: &str, error: &Error) -> String {
     let part = error.range().and_then(|range| {
-        // Where a path ends is all that the engine says: it is shown from its beginning.
+        // The engine reports only the end of a variable path. Extend the range to its start.
         let path = |c: char| c.is_alphanumeric() || "_.[]".contains(c);
         let begin = template.get(..range.start)?.trim_end_matches(path).len();
         Some(template.get(begin..range.end)?.trim()).filter(|part| !part.is_empty())
@@ -199,15 +200,15 @@ fn explain(template: &str, error: &Error) -> String {
     }
 }
 
-/// Values may be in what the engine says of them.
+/// Masks secrets in an error message, since the engine may quote values.
 fn masked(mut text: String, view: &View) -> String {
     for value in view.secret.values() {
-        text = text.replace(value.reveal(), MASK); // never empty
+        text = text.replace(value.reveal(), MASK); // a secret is never empty
     }
     text
 }
 
-/// A file that ends where it would become too long.
+/// An output buffer that fails once it reaches [`FILE_MAX`].
 struct Bounded(Zeroizing<Vec<u8>>);
 
 impl io::Write for Bounded {

@@ -1,4 +1,4 @@
-//! Points in time and lengths of time. Read from a clock only at the edges, passed as arguments inside.
+//! Timestamps and durations. Only the outermost code reads a clock, and everything else takes time as an argument.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -12,15 +12,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 #[schema(value_type = String, format = DateTime)]
 pub struct Timestamp(pub u64);
 
-/// A length of time in milliseconds; written `30s`, `1m30s`, `250ms`, `2h`.
+/// A duration with millisecond precision, written as `30s`, `1m30s`, `250ms` or `2h`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = String, example = "30s")]
 pub struct Span(pub u64);
 
-/// Longest span a user may write: a year.
+/// The longest duration that a user can write: one year.
 pub const SPAN_MAX: Span = Span(366 * 24 * 3_600_000);
 
-/// Why a text is not a [`Span`].
+/// An error from parsing a [`Span`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
     #[error("`{0}` is not a duration; write a number with ms, s, m, h or d, such as `30s` or `1m30s`")]
@@ -30,7 +30,7 @@ pub enum SpanError {
 }
 
 impl Timestamp {
-    /// How long ago `earlier` was; zero if it is in the future.
+    /// Returns the time elapsed since `earlier`, or zero if that is in the future.
     pub fn since(self, earlier: Timestamp) -> Span {
         Span(self.0.saturating_sub(earlier.0))
     }
@@ -132,7 +132,7 @@ impl FromStr for Span {
             let (unit, after) = rest.split_at(letters);
             let &(_, factor) = SPAN_UNITS.iter().find(|(name, _)| *name == unit.trim()).ok_or_else(bad)?;
             if factor >= previous {
-                return Err(bad()); // `5s1m`, `1s2s`
+                return Err(bad()); // units must descend: reject `5s1m` and `1s2s`
             }
             previous = factor;
             total = number.checked_mul(factor).and_then(|ms| total.checked_add(ms)).ok_or_else(|| SpanError::TooLong(s.to_owned()))?;

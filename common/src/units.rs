@@ -1,21 +1,21 @@
-//! Quantities that carry their unit, and how people write them.
+//! CPU and byte quantities, with their parsing and formatting.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Thousandths of a CPU core. People write cores: `0.5`, in TOML and JSON alike.
+/// An amount of CPU, stored in thousandths of a core. It is written in cores, such as `0.5`, in both TOML and JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = f64, example = 0.5)]
 pub struct Millicores(pub u32);
 
-/// A number of bytes. People write `256M` (binary: 1 K = 1024) or a bare integer.
+/// A number of bytes. Users write an integer or a binary size such as `256M` (1K = 1024).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = u64, example = 268435456)]
 pub struct Bytes(pub u64);
 
-/// Why a text is not a quantity.
+/// An error from parsing a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     #[error("`{0}` is not a size; write a number with K, M, G or T, such as `256M`")]
@@ -29,7 +29,7 @@ pub enum UnitError {
 }
 
 impl Millicores {
-    /// From a number of cores: finite, 0.001 to 4096; finer than a thousandth is rounded.
+    /// Converts from cores, rounding to a thousandth. The value must be from 0.001 to 4096.
     pub fn from_cores(cores: f64) -> Result<Self, UnitError> {
         if !cores.is_finite() {
             return Err(UnitError::Cores(cores.to_string()));
@@ -62,7 +62,7 @@ impl FromStr for Millicores {
 const SIZE_UNITS: [(&str, u64); 5] = [("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10), ("", 1)];
 
 impl fmt::Display for Bytes {
-    /// The largest unit that divides the number: `64M`, `1536M`, `1000` (bytes).
+    /// Uses the largest unit that divides the number exactly: `64M`, `1536M` or `1000` (bytes).
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (suffix, factor) in SIZE_UNITS {
             if self.0 >= factor && self.0.is_multiple_of(factor) {
@@ -93,7 +93,7 @@ impl FromStr for Bytes {
         let number: f64 = number.parse().map_err(|_| bad())?;
         let bytes = number * factor as f64;
         if factor == 1 {
-            return Err(bad()); // half a byte
+            return Err(bad()); // a fractional number of bytes
         }
         if bytes >= 9.0e18 {
             return Err(UnitError::SizeTooLarge(s.to_owned()));
@@ -107,7 +107,7 @@ impl Bytes {
         Bytes(n << 20)
     }
 
-    /// Rounded for reading: `63.9 MiB`.
+    /// Formats a rounded size for display, such as `63.9 MiB`.
     pub fn human(self) -> String {
         for (suffix, factor) in [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)] {
             if self.0 >= factor {
@@ -128,7 +128,7 @@ impl Serialize for Millicores {
 impl<'de> Deserialize<'de> for Millicores {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         if d.is_human_readable() {
-            // The range of what may be asked for is a rule of the spec; sums and rests may be anything from zero.
+            // Spec validation enforces the range for requests. Totals and remainders can be any value from zero.
             let millicores = (f64::deserialize(d)? * 1000.0).round();
             let in_range = (0.0..=f64::from(u32::MAX)).contains(&millicores);
             if in_range { Ok(Millicores(millicores as u32)) } else { Err(de::Error::custom("not a number of cores")) }

@@ -1,4 +1,4 @@
-//! What agents tell of the use of resources: newest figures as a stream of changes, and history on request.
+//! Resource usage messages from agents: current statistics as a stream of deltas, and history on request.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,22 +6,22 @@ use crate::figures::Change;
 use crate::ids::AllocId;
 use crate::time::{Span, Timestamp};
 
-/// Time between two [`Usage`] frames when nobody watches.
+/// The default interval between [`UsageReport`] frames.
 pub const USAGE_EVERY: Span = Span::secs(10);
-/// And while somebody does.
+/// The interval while a user is watching.
 pub const USAGE_WATCHED: Span = Span::secs(1);
-/// Most points of one metric in an answer.
+/// Maximum number of points per metric in a response.
 pub const POINTS_MAX: u64 = 2000;
 
-/// What a node and its copies use, on a stream of the agent's own: what changed since the frame before, all of it in the
-/// first.
+/// The resource usage of a node and its replicas, sent on a dedicated stream. The first frame has all values, and later
+/// frames have only the changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The agent's clock.
     pub at: Timestamp,
     pub host: Vec<Change>,
     pub allocs: Vec<AllocUsage>,
-    /// No longer measured.
+    /// Allocations that are no longer measured.
     pub gone: Vec<AllocId>,
 }
 
@@ -31,18 +31,18 @@ pub struct AllocUsage {
     pub changes: Vec<Change>,
 }
 
-/// How often the server wants [`Usage`] from now on.
+/// Sets the interval at which the agent sends [`UsageReport`] frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageEvery {
     pub every: Span,
 }
 
-/// Asks an agent for the history of one subject, on a stream of its own.
+/// Requests the metric history of a host or allocation from an agent, on a dedicated stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryRequest {
-    /// Unset: the host.
+    /// If unset, the history of the host is returned.
     pub alloc: Option<AllocId>,
-    /// Numbers of [`Metric`](crate::Metric)s, those of the answer's columns.
+    /// The IDs of the [`Metric`](crate::Metric)s to return, in order.
     pub metrics: Vec<u8>,
     /// Inclusive.
     pub from: Timestamp,
@@ -51,13 +51,13 @@ pub struct HistoryRequest {
     pub step: Span,
 }
 
-/// For each metric asked for, a point for each step; unset where nothing was measured.
+/// One series per requested metric, with one point per step. A point is unset if there was no sample.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryAnswer {
     pub series: Vec<Vec<Option<Point>>>,
 }
 
-/// A metric over the time of one step.
+/// A metric's aggregate over one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     pub mean: u64,

@@ -1,26 +1,28 @@
-//! What `optimus wal push` and the agent of its copy say to each other, on the agent's socket.
+//! The protocol between `optimus wal push` and its replica's agent, over the agent's socket, and the layout of a WAL
+//! archive.
 //!
 //! ```text
 //!   push                                   agent
-//!   Offer, a line of JSON        ──►       whose copy is it? is the file there already?
-//!                                ◄──       Answer, a line of JSON
-//!   after Answer::Send: pieces   ──►       each its length (u32, little endian) and as many bytes; the last one has none
-//!                                ◄──       Answer::Kept, once it is on the disk
+//!   WalOffer, a line of JSON     ──►       identifies the replica, checks whether the file is already archived
+//!                                ◄──       WalResponse, a line of JSON
+//!   after Send: chunks           ──►       each is a length (u32, little endian) and that many bytes; the last is empty
+//!                                ◄──       WalResponse::Kept, once the file is durable
 //! ```
-//! What comes is sealed by the one who pushes: the agent never has what opens it.
+//! The sender encrypts each file. The agent never has the decryption key.
 //!
-//! A log is a directory. Each database that the workload has had is a directory in it, called by its number:
+//! A WAL archive is a directory with one subdirectory for each database that the workload has had, named by its system
+//! identifier:
 //! ```text
-//! recipient                                    whom files are sealed for
-//! restored-12                                  empty; made when the data went back to an earlier moment
-//! undone-12                                    empty; made when what was there before was put back, as nothing ran on the other
+//! recipient                                    the age recipient that files are encrypted to
+//! restored-12                                  empty; created when the data was restored to an earlier time
+//! undone-12                                    empty; created when that restore was reverted before anything ran on it
 //! 7312345678901234567/
-//!   000000010000000000000003.zst.age           one file of the log, written once
-//!   000000010000000000000003.sha256            of what it holds, as `sha256sum` writes it
-//!   000000010000000000000004.unfinished-1777897800250.zst.age    as far as it was written then
-//!   000000010000000000000004.more-1777897807250-12.zst.age       its pages from the 12th on, as they were seven seconds later
+//!   000000010000000000000003.zst.age           one WAL file, written once
+//!   000000010000000000000003.sha256            the hash of its content, in `sha256sum` format
+//!   000000010000000000000004.unfinished-1777897800250.zst.age    a partial file, as of that time
+//!   000000010000000000000004.more-1777897807250-12.zst.age       its pages from the 12th on, seven seconds later
 //! 8123456789012345678/
-//!   1777897800250-1777897830251.zst.age        what changed in an SQLite database between two moments: a [`Stretch`]
+//!   1777897800250-1777897830251.zst.age        the changes in an SQLite database between two times: a [`SqliteSegment`]
 //! ```
 
 use std::fmt;
@@ -29,70 +31,74 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::{Span, Timestamp};
 
-/// Tells a copy where its agent listens.
+/// The environment variable that gives a replica the path of its agent's socket.
 pub const SOCKET_VARIABLE: &str = "OPTIMUS_AGENT_SOCKET";
-/// Tells a copy in a container where to put the files of its log down, and what it says.
+/// The environment variable that gives a containerized replica the directory for its WAL files, and its value.
 pub const INBOX_VARIABLE: &str = "OPTIMUS_WAL";
 pub const INBOX_IN_CONTAINER: &str = "/optimus/wal";
-/// Longest line of either side.
+/// Maximum length of a JSON line in either direction.
 pub const LINE_MAX: usize = 4096;
-/// Longest piece.
+/// Maximum size of a chunk.
 pub const PIECE_MAX: usize = 1 << 20;
-/// Largest file of a log.
+/// Maximum size of a WAL file.
 pub const FILE_MAX: u64 = 1 << 30;
-/// The file that names the recipient.
+/// The name of the file that holds the age recipient.
 pub const RECIPIENT: &str = "recipient";
-/// What the names of sealed files end with.
+/// The suffix of compressed and encrypted files.
 pub const SEALED: &str = ".zst.age";
-/// What the notes of restores are called, before the number of each.
+/// The prefix of a restore marker, followed by the restore's number.
 pub const RESTORED: &str = "restored-";
-/// The same of those that were undone.
+/// The prefix of the marker for a reverted restore.
 pub const UNDONE: &str = "undone-";
-/// What the name of a file goes on with that its database had not written to its end when it was taken; then when that was.
+/// Marks a file that the database had not finished writing. It is followed by the time of the copy.
 pub const UNFINISHED: &str = ".unfinished-";
-/// The same of one that holds only pages which have changed since; after the time comes the number of the first of them.
+/// Marks a file with only the pages changed since the previous copy. It is followed by the time and the first page
+/// number.
 pub const MORE: &str = ".more-";
-/// How far SQLite databases were followed; beside their log, and no part of it.
+/// The file that records the archiving position of SQLite databases. It is stored in the archive directory but is not
+/// part of the archive.
 pub const FOLLOWED: &str = ".followed";
-/// Files that came so long before a backup are not needed by it, however the clock was set since.
+/// A backup does not need files that arrived this long before it, even allowing for clock adjustments.
 pub const MARGIN: Span = Span::secs(3600);
 
+/// An offer to archive one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Number of the database: what `pg_controldata` calls its system identifier.
+    /// The database's system identifier, as shown by `pg_controldata`.
     pub system: u64,
-    /// As the database calls the file.
+    /// The database's name for the file.
     pub name: String,
     pub bytes: u64,
-    /// Of its content, in hex.
+    /// The hash of the file's content, in hex.
     pub sha256: String,
 }
 
+/// The agent's response to a [`WalOffer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// Seal it for this recipient of age, and send it.
+    /// Encrypt the file to this age recipient and send it.
     Send {
         recipient: String,
     },
-    /// It was there, with the same content.
+    /// The file is already archived with the same content.
     There,
-    /// There is no backup that it could continue.
+    /// No backup exists that the file could continue.
     Unneeded,
-    /// It is on the disk.
+    /// The file is stored durably.
     Kept,
     Refused {
         why: String,
     },
 }
 
-/// Whether it may be the name of a file in a log: plain, and it leads nowhere.
+/// Returns whether `name` is a valid file name in a WAL archive. A valid name cannot traverse directories.
 pub fn is_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     !name.is_empty() && name.len() <= 64 && !name.starts_with('.') && name.chars().all(plain)
 }
 
-/// Whether it may be the path of a file in a log: a name, or one below the number of a database.
+/// Returns whether `path` is a valid path in a WAL archive: a file name, optionally under a system identifier.
 pub fn is_path(path: &str) -> bool {
     match path.split_once('/') {
         Some((system, name)) => system.parse::<u64>().is_ok() && is_name(name),
@@ -100,26 +106,28 @@ pub fn is_path(path: &str) -> bool {
     }
 }
 
-/// The name of the file that this one is a part of. None: it is a whole one.
+/// Returns the name of the WAL file that this partial file belongs to, or `None` for a complete file.
 pub fn part_of(name: &str) -> Option<&str> {
     name.split_once(UNFINISHED).or_else(|| name.split_once(MORE)).map(|(whole, _)| whole)
 }
 
-/// Whether a file stays however old it is: histories and notes of restores are small, and name what must not be used again.
+/// Returns whether a file is kept regardless of age. Timeline histories and restore markers are small, and record what
+/// must not be reused.
 pub fn outlasts(path: &str) -> bool {
     path.contains(".history") || path.starts_with(RESTORED) || path.starts_with(UNDONE) || path == RECIPIENT
 }
 
-/// Whether a file is the mark of an SQLite database ([`Stretch`]). The newest one stays however old it is: it says whose log that is.
+/// Returns whether a file is an SQLite marker (see [`SqliteSegment`]). The newest marker is kept regardless of age,
+/// because it identifies the database.
 pub fn is_mark(path: &str) -> bool {
     let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(SEALED)).unwrap_or_default();
     Stretch::of(name).is_some_and(Stretch::is_mark)
 }
 
-/// The time that a file with changes of an SQLite database is of; as its name, `1777897800250-1777897830251`.
+/// The time range of a file of SQLite changes. It is also the file's name, such as `1777897800250-1777897830251`.
 ///
-/// Changes can be had back as long as each begins where another has ended, or before that. One that ends where it begins is a
-/// mark: nothing is known of what was before it. It holds the path of the database.
+/// Changes can be replayed as long as each segment starts at or before the end of another. A zero-length segment is a
+/// marker: nothing before it is known. A marker file contains the path of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stretch {
     pub from: Timestamp,
@@ -141,7 +149,8 @@ impl Stretch {
         self.from == self.until
     }
 
-    /// Since when there is no gap between these, in any order. Each gap ends with a mark; what else is missing was removed as too old.
+    /// Returns the start of the latest gap-free run of segments, which may be given in any order. Every real gap ends
+    /// with a marker. Other missing segments were removed as too old.
     pub fn unbroken_since(mut all: Vec<Stretch>) -> Option<Timestamp> {
         all.sort_by_key(|stretch| (stretch.until, stretch.from));
         let mut unbroken: Option<Stretch> = None;

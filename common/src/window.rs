@@ -1,33 +1,33 @@
-//! A rate limit over a sliding window: never more than the quota in any stretch of time as long as the window.
+//! A sliding-window rate limiter. No interval as long as the window contains more than the quota.
 //!
-//! Pure: time comes in as an argument, monotonic since any start.
+//! The limiter reads no clock. Callers pass a monotonic time with any origin.
 
 use std::time::Duration;
 
-/// Parts a window is counted in. What was taken in a part leaves the window with the whole of it, so a quota that is used up
-/// comes back up to an eighth of the window late, and never early.
+/// The number of buckets in a window. A bucket expires as a whole, so an exhausted quota recovers up to an eighth of
+/// the window late, but never early.
 const PARTS: u64 = 8;
 
-/// So much in so long a time.
+/// A rate limit: the number of requests allowed per window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quota {
     pub most: u32,
     pub window: Duration,
 }
 
-/// What was taken lately.
+/// The recent request counts of one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SlidingWindow {
-    /// Number of the newest part since the start of time.
+    /// The index of the newest bucket, counted from the time origin.
     part: u64,
-    /// Taken in the newest part and in those before it; the oldest is partly out of the window.
+    /// The count per bucket, newest first. The oldest bucket is partly outside the window.
     taken: [u32; PARTS as usize + 1],
 }
 
-/// Whether one more may be taken.
+/// The result of a rate limit check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// `left` more may be taken now; all of it is back in `reset`.
+    /// The request is allowed. `left` more are allowed now, and the full quota is available after `reset`.
     Allow {
         left: u32,
         reset: Duration,
@@ -38,12 +38,12 @@ pub enum Verdict {
 }
 
 impl SlidingWindow {
-    /// Takes one, if there is one. `elsewhere`: what others have taken of the same quota lately.
+    /// Counts one request if the quota allows it. `elsewhere` is the recent use of the same quota by other limiters.
     pub fn take(&mut self, quota: Quota, elsewhere: u32, now: Duration) -> Verdict {
         let part = self.turn(quota, now);
         let used = self.used().saturating_add(elsewhere);
         if used >= quota.most {
-            // Parts leave the window oldest first; so many must go that there is room again.
+            // Buckets expire oldest first. Find the one whose expiry frees some quota.
             let mut left = used;
             let leaves = |age: usize| part * (self.part + PARTS + 1 - age as u32 as u64) as u32;
             for age in (0..self.taken.len()).rev() {
@@ -52,19 +52,19 @@ impl SlidingWindow {
                     return Verdict::Deny { retry_after: leaves(age).saturating_sub(now).max(Duration::from_millis(1)) };
                 }
             }
-            // Others hold it all: they take their time.
+            // Other limiters have used the whole quota, so wait for a full window.
             return Verdict::Deny { retry_after: quota.window };
         }
         self.taken[0] += 1;
         Verdict::Allow { left: quota.most - used - 1, reset: (part * (self.part + PARTS + 1) as u32).saturating_sub(now) }
     }
 
-    /// What was taken in the window.
+    /// Returns the number of requests in the window.
     pub fn used(&self) -> u32 {
         self.taken.iter().fold(0, |sum, taken| sum.saturating_add(*taken))
     }
 
-    /// Forgets what has left the window, and gives the length of a part.
+    /// Expires old buckets and returns the duration of a bucket.
     pub fn turn(&mut self, quota: Quota, now: Duration) -> Duration {
         let part = (quota.window / PARTS as u32).max(Duration::from_millis(1));
         let newest = (now.as_nanos() / part.as_nanos()) as u64;

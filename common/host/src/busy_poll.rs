@@ -1,18 +1,19 @@
-//! A runtime's thread stays awake while the next step of an exchange is a moment away.
+//! Adaptive busy polling: keeps a runtime's thread awake while the next step of an exchange is imminent.
 //!
-//! A thread that sleeps lets its core halt, and whoever wakes it pays for an interrupt between cores, in a virtual machine
-//! for a trip through the host too. A lone write meets that at each of its hops, a quarter of its time in all. So while
-//! [`step`]s follow each other closely the thread polls instead, as Linux does for sockets (`SO_BUSY_POLL`) and for halted
-//! guests (`haltpoll`), and offers its core to others between two polls.
+//! A sleeping thread lets its core halt. Waking it costs an inter-processor interrupt, and in a virtual machine also a
+//! VM exit. A single write pays this at every hop, which adds up to a quarter of its latency. So while calls to
+//! [`record_step`] follow each other closely, the thread polls instead of sleeping and yields its core between polls.
+//! Linux does the same for sockets (`SO_BUSY_POLL`) and for halted guests (`haltpoll`).
 //!
 //! ```text
-//!          a step close to the one before               its core was taken for long
+//!              two steps in quick succession              a yield took too long
 //! asleep ----------------------------------> polling ---------------------------------> paused
 //!    ^------------- no further step ------------+                                          |
 //!    ^------------------------------- after a pause that doubles --------------------------+
 //! ```
-//! It is for cores that would be idle. Beside a program that computes, a thread that has yielded waits out that one's time
-//! slice, and one that was woken does not: polling would make a write four times slower there, hence the pause.
+//! Polling is meant for otherwise idle cores. Next to a CPU-bound program, a thread that yields waits for that
+//! program's whole time slice, while a woken thread does not. Polling would make a write four times slower there, hence
+//! the pause.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -21,30 +22,33 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 
-/// Steps are close when less than this is between them. Also how long the thread polls in vain after the last.
+/// Steps less than this far apart start polling. Polling also stops this long after the last step.
 const CLOSE: Duration = Duration::from_millis(2);
-/// A core that was gone for longer is needed by others: the step of another server takes less, a time slice more.
+/// A yield that takes longer means the core is contended. Another server's step takes less, and a time slice takes
+/// more.
 const TAKEN: Duration = Duration::from_millis(1);
-/// Shortest and longest pause. The longest bounds what trying again costs on a busy host: a time slice in two seconds.
+/// Minimum and maximum pause. The maximum bounds the cost of retrying on a busy host to one time slice every two
+/// seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// So long after a pause a core that is taken again doubles it.
+/// Contention within this time after a pause doubles the next pause.
 const TRIAL: Duration = Duration::from_millis(20);
 
 thread_local! {
     static POLICY: RefCell<Policy> = RefCell::default();
 }
 
-/// Tells that an exchange has made a step whose sender waits for nothing else. It has an effect only on the thread of a
-/// [`Home`](crate::home::Home).
+/// Records a step of a latency-critical exchange, one whose sender is waiting for nothing else. This has an effect only
+/// on the thread of a [`DedicatedRuntime`](crate::dedicated_runtime::DedicatedRuntime).
 pub fn step() {
     POLICY.with_borrow_mut(|policy| policy.step(Instant::now()));
 }
 
-/// The runtime of `builder`, which polls between close [`step`]s. With one core, or a quota of less than two, it never does.
+/// Builds a runtime that polls between closely spaced [`record_step`] calls. It never polls with a single core or a CPU
+/// quota below two.
 ///
 /// # Errors
-/// Those of [`Builder::build`].
+/// Returns the errors of [`Builder::build`].
 pub(crate) fn build(builder: &mut Builder) -> std::io::Result<Runtime> {
     match std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1) {
         true => polling_while(builder, || POLICY.with_borrow_mut(offer_the_core)),
@@ -52,9 +56,10 @@ pub(crate) fn build(builder: &mut Builder) -> std::io::Result<Runtime> {
     }
 }
 
-/// A runtime that asks `polls` whenever it has nothing to do, and sleeps only at a no.
+/// Builds a runtime that calls `polls` whenever it is idle, and sleeps only if that returns false.
 fn polling_while(builder: &mut Builder, polls: impl Fn() -> bool + Send + Sync + 'static) -> std::io::Result<Runtime> {
-    // A worker that has a task does not sleep, and before it goes on with one that has yielded it polls sockets and timers.
+    // A worker with a runnable task does not sleep, and it polls sockets and timers before resuming a task that
+    // yielded.
     let again = Arc::new(Notify::new());
     let wanted = again.clone();
     let runtime = builder
@@ -73,7 +78,7 @@ fn polling_while(builder: &mut Builder, polls: impl Fn() -> bool + Send + Sync +
     Ok(runtime)
 }
 
-/// Lets other threads run if this one is to poll, and tells whether it is.
+/// Returns whether this thread should poll. If so, yields to other threads first.
 fn offer_the_core(policy: &mut Policy) -> bool {
     let before = Instant::now();
     let polls = policy.polls(before);
@@ -84,12 +89,12 @@ fn offer_the_core(policy: &mut Policy) -> bool {
     polls
 }
 
-/// When to poll. Pure.
+/// Decides when to poll. Does no I/O.
 #[derive(Debug, Default)]
 struct Policy {
-    /// The last step, and whether it was close to the one before.
+    /// Time of the last step, and whether it was within [`POLL_WINDOW`] of the previous step.
     last: Option<(Instant, bool)>,
-    /// End and length of the last pause.
+    /// End time and length of the last pause.
     pause: Option<(Instant, Duration)>,
 }
 
@@ -102,7 +107,7 @@ impl Policy {
         self.last.is_some_and(|(at, close)| close && now - at < CLOSE) && self.pause.is_none_or(|(end, _)| now >= end)
     }
 
-    /// The core was with others from `before` until `now`.
+    /// Records a yield that lasted from `before` until `now`.
     fn yielded(&mut self, before: Instant, now: Instant) {
         if now - before > TAKEN {
             let again = self.pause.filter(|(end, _)| before < *end + TRIAL);
@@ -123,7 +128,7 @@ mod tests {
     const MOMENT: Duration = Duration::from_micros(500);
     const SLICE: Duration = Duration::from_millis(3);
 
-    /// After two close steps, the second at `now`.
+    /// Returns `policy` after two steps at `now`, which start polling.
     fn polling(mut policy: Policy, now: Instant) -> Policy {
         policy.step(now);
         policy.step(now);

@@ -1,4 +1,4 @@
-//! This host's clocks.
+//! The host's wall clock and monotonic clock.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,24 +7,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use optimus_common::Timestamp;
 use optimus_common::env::Clock;
 
-/// Wall clock of the system; monotonic clock that counts suspend.
+/// The system wall clock, and a monotonic clock that includes time spent in suspend.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HostClock;
 
 impl Clock for HostClock {
     fn now(&self) -> Timestamp {
-        // A clock before 1970 reads as 1970: certificates then fail as not yet valid, which names the cause.
+        // A time before 1970 is clamped to 1970. Certificates then fail as "not yet valid", which points to the cause.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
     fn monotonic(&self) -> Duration {
-        // CLOCK_BOOTTIME: a host that slept for an hour has been silent for an hour.
+        // Use CLOCK_BOOTTIME, because a host that was suspended for an hour has also been unreachable for an hour.
         let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Duration::new(u64::try_from(at.tv_sec).unwrap_or(0), u32::try_from(at.tv_nsec).unwrap_or(0))
     }
 
-    /// Stands still while the host sleeps (tokio's timer): whoever must know measures with [`Clock::monotonic`].
+    /// Uses Tokio's timer, which does not advance during suspend. Use [`Clock::monotonic`] to measure elapsed time.
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(tokio::time::sleep(duration))
     }

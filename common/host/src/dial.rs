@@ -1,4 +1,4 @@
-//! From `host:port` to a QUIC connection.
+//! Resolves a `host:port` address and opens a QUIC connection to it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use quinn::{Connection, ConnectionError, Endpoint};
 use crate::tls::SERVER_NAME;
 use crate::transport;
 
-/// Longest wait for a name to resolve.
+/// Timeout for DNS resolution.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Addresses tried of one name, and the head start of each over the next.
+/// Maximum number of addresses to try for one name, and the delay between successive attempts.
 const ADDRESSES_MAX: usize = 8;
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Why there is no connection.
+/// An error from connecting to a server.
 #[derive(Debug)]
 pub enum DialError {
-    /// Nobody answers there, or not as QUIC.
+    /// No QUIC endpoint responded at the address.
     Unreachable(String),
-    /// Whoever answers failed our check of its certificate.
+    /// The peer's certificate failed verification.
     NotTrusted(String),
-    /// It answered and closed.
+    /// The peer responded and then closed the connection.
     Closed(ConnectionError),
 }
 
@@ -36,7 +36,8 @@ impl std::fmt::Display for DialError {
     }
 }
 
-/// Connects to a server at `address`, whichever of its addresses answers first, each within `patience`.
+/// Connects to the server at `address`. Races its resolved addresses and returns the first connection. The timeout
+/// applies to each attempt.
 pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &str, patience: Duration) -> Result<Connection, DialError> {
     let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
     let addresses: Vec<SocketAddr> = match resolved {
@@ -66,7 +67,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
     while let Some(result) = tries.next().await {
         match result {
             Ok(connection) => return Ok(connection),
-            // Someone who answered wrongly is better to report than silence.
+            // An error from a peer that responded is more useful to report than a timeout.
             Err(error @ (DialError::NotTrusted(_) | DialError::Closed(_))) => worst = Some(error),
             Err(error) => worst = worst.or(Some(error)),
         }
@@ -76,7 +77,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
 
 fn failed(error: ConnectionError) -> DialError {
     match error {
-        // A code from 0x100 on is a TLS alert; raised on this side it is our verdict on the server.
+        // Codes from 0x100 are TLS alerts. A locally raised alert means that we rejected the server.
         ConnectionError::TransportError(e) if (0x100..0x200).contains(&u64::from(e.code)) => DialError::NotTrusted(e.reason),
         ConnectionError::TimedOut => DialError::Unreachable("nothing answers (UDP)".into()),
         other => DialError::Closed(other),

@@ -1,4 +1,4 @@
-//! The disk of this host behind `optimus_common::disk`, and redb on top of any such disk.
+//! The host implementation of `optimus_common::disk`, and a redb storage backend for any `DiskFile`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use optimus_common::disk::{Disk, DiskFile, check_name};
 use rustix::fs::{FlockOperation, flock};
 
-/// One directory on this host, held by one process.
+/// A directory on this host, locked by one process.
 ///
-/// The directory is created with mode 0700, files with 0600: they hold replicated state. The lock is on the open
-/// directory, so it ends with the process and leaves no stale file behind.
+/// The directory is created with mode 0700 and files with 0600, because they hold replicated state. The lock is held on
+/// the open directory, so it is released when the process exits and leaves no stale lock file.
 #[derive(Debug)]
 pub struct HostDisk {
     root: PathBuf,
@@ -20,10 +20,10 @@ pub struct HostDisk {
 }
 
 impl HostDisk {
-    /// Opens `root`, creating it (and its parents) when absent.
+    /// Opens `root`, creating it and its parents if needed.
     ///
     /// # Errors
-    /// `WouldBlock` when another process holds the directory; otherwise what the system says, with the path named.
+    /// Returns `WouldBlock` if another process holds the lock. Other OS errors are returned with the path added.
     pub fn open(root: impl AsRef<Path>) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
         let named = |what: &str, e: io::Error| io::Error::new(e.kind(), format!("failed to {what} {}: {e}", root.display()));
@@ -35,14 +35,14 @@ impl HostDisk {
             }
             e => named("lock", e),
         })?;
-        // The name of a directory made just now lives in its parent, which must be synced too.
+        // A new directory is durable only after its parent is synced.
         if let Some(parent) = root.parent().filter(|p| !p.as_os_str().is_empty()) {
             File::open(parent).and_then(|p| p.sync_all()).map_err(|e| named("sync the parent of", e))?;
         }
         Ok(Self { root, dir })
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -58,7 +58,7 @@ impl Disk for HostDisk {
         let path = self.path(name)?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        // A link planted in the directory must not lead the store elsewhere.
+        // A symlink placed in the directory must not redirect the store.
         options.custom_flags(libc::O_NOFOLLOW | libc::O_CLOEXEC);
         Ok(Box::new(HostFile(options.open(path)?)))
     }
@@ -79,7 +79,7 @@ impl Disk for HostDisk {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            // Names we could not have made are not ours to touch (lost+found, an editor's backup).
+            // Skip entries that we could not have created, such as lost+found or an editor's backup.
             if let Ok(name) = entry.file_name().into_string()
                 && check_name(&name).is_ok()
                 && entry.file_type()?.is_file()
@@ -121,12 +121,12 @@ impl DiskFile for HostFile {
     }
 }
 
-/// redb's storage on any [`DiskFile`], so that a database runs on the real and on the simulated disk alike.
+/// A redb storage backend over any [`DiskFile`], so that a database runs on both the real and the simulated disk.
 #[derive(Debug)]
 pub struct RedbFile(Box<dyn DiskFile>);
 
 impl RedbFile {
-    /// Wraps an open file. The caller keeps a second opener away ([`HostDisk`] does, for its directory).
+    /// Wraps an open file. The caller must ensure exclusive access, as [`HostDisk`] does for its directory.
     pub fn new(file: Box<dyn DiskFile>) -> Self {
         Self(file)
     }

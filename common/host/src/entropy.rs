@@ -1,14 +1,15 @@
-//! Randomness of the kernel.
+//! Cryptographic randomness from the kernel.
 
 use optimus_common::env::Entropy;
 
-/// `getrandom(2)`.
+/// An entropy source backed by `getrandom(2)`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HostEntropy;
 
 impl Entropy for HostEntropy {
     /// # Panics
-    /// When the kernel gives no randomness. Going on would mean guessable secrets, so it is not an error to handle.
+    /// Panics if the kernel provides no randomness. Continuing would produce guessable secrets, so this is not
+    /// recoverable.
     fn fill(&self, bytes: &mut [u8]) {
         use rand::TryRngCore as _;
         rand::rngs::OsRng.try_fill_bytes(bytes).expect("getrandom(2) works on every kernel we run on");

@@ -1,4 +1,4 @@
-//! The real [`Env`].
+//! The production [`Env`].
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use crate::clock::HostClock;
 use crate::entropy::HostEntropy;
 use crate::spawn::Tasks;
 
-/// Makes the [`Env`] of this host.
+/// Constructs an [`Env`] backed by this host.
 pub struct HostEnv;
 
 impl HostEnv {
-    /// For those who wait for no task at their end, such as tests and short commands.
-    #[allow(clippy::new_ret_no_self)] // `Env` is the trait side; there is nothing else to hold
+    /// Creates an environment for callers that do not join their tasks at exit, such as tests and short commands.
+    #[allow(clippy::new_ret_no_self)] // `HostEnv` has no state of its own
     pub fn new() -> Env {
         Self::with_tasks().0
     }
 
-    /// Also gives the set of all tasks started through it, to be joined at shut-down.
+    /// Creates an environment and a tracker for the tasks it spawns, so that they can be joined at shutdown.
     pub fn with_tasks() -> (Env, Tasks) {
         let tasks = Tasks::new();
         (Env { clock: Arc::new(HostClock), entropy: Arc::new(HostEntropy), spawn: Arc::new(tasks.clone()) }, tasks)

@@ -1,26 +1,26 @@
-//! Places at which a test lets this process die, freeze or fail, exactly there.
+//! Failpoints: named points at which a test can kill, stop or fail this process.
 //!
-//! `OPTIMUS_FAILPOINTS="log.before_sync=kill@37;snapshot.before_rename=stop@2"`: at its 37th flush of the log the process
-//! kills itself, at its second snapshot it stops itself before the rename. Only builds with debug assertions have them: in
-//! a release these functions are empty and the variable is not read.
+//! With `OPTIMUS_FAILPOINTS="log.before_sync=kill@37;snapshot.before_rename=stop@2"`, the process kills itself at its
+//! 37th log sync and stops itself before renaming its second snapshot. Failpoints exist only in builds with debug
+//! assertions. In a release build these functions do nothing and the variable is not read.
 //!
-//! | point | where |
+//! | point | location |
 //! |---|---|
-//! | `log.before_sync`, `log.after_sync` | around the flush of any group of log operations |
-//! | `vote.before_sync`, `vote.after_sync` | the same, for groups with a vote |
-//! | `purge.before_sync`, `purge.after_sync` | the same, for groups that purge entries or delete purged ones |
-//! | `snapshot.before_sync`, `snapshot.before_rename`, `snapshot.after_rename`, `snapshot.durable` | while a snapshot is saved |
-//! | `compact.before_rename`, `compact.after_rename`, `compact.durable` | while the compacted log takes the place of the old one |
-//! | `apply.before`, `apply.after` | around the application of committed entries |
-//! | `restore.step` | between each two steps in which restored data and what was there before change places |
-//! | `agent.*` | between each two steps of an agent that starts or stops a copy, in their order: [`AGENT_POINTS`] |
+//! | `log.before_sync`, `log.after_sync` | around the sync of any batch of log operations |
+//! | `vote.before_sync`, `vote.after_sync` | the same, for batches that contain a vote |
+//! | `purge.before_sync`, `purge.after_sync` | the same, for batches that purge entries or delete purged ones |
+//! | `snapshot.before_sync`, `snapshot.before_rename`, `snapshot.after_rename`, `snapshot.durable` | while saving a snapshot |
+//! | `compact.before_rename`, `compact.after_rename`, `compact.durable` | while the compacted log replaces the old one |
+//! | `apply.before`, `apply.after` | around applying committed entries |
+//! | `restore.step` | between the steps that swap restored data with the existing data |
+//! | `agent.*` | between the steps that start or stop an allocation, listed in order in [`AGENT_POINTS`] |
 
 use std::io;
 
-/// The variable that arms failpoints.
+/// The environment variable that arms failpoints.
 pub const VARIABLE: &str = "OPTIMUS_FAILPOINTS";
 
-/// Every point there is; arming another one ends the process, so that a test cannot wait for a misspelt one for ever.
+/// The server's failpoints. Arming an unknown name exits the process, so a test cannot wait forever for a misspelt one.
 pub const POINTS: [&str; 15] = [
     "log.before_sync",
     "log.after_sync",
@@ -39,10 +39,10 @@ pub const POINTS: [&str; 15] = [
     "apply.after",
 ];
 
-/// That of restores in place.
+/// The failpoint for in-place restores.
 pub const RESTORE_STEP: &str = "restore.step";
 
-/// Those of an agent. From `accepted` to `running` a copy is started, from `stopping` on it is stopped.
+/// The agent's failpoints. `accepted` to `running` cover starting an allocation, and the rest cover stopping it.
 pub const AGENT_POINTS: [&str; 12] = [
     "agent.accepted",
     "agent.prepared",
@@ -58,16 +58,16 @@ pub const AGENT_POINTS: [&str; 12] = [
     "agent.cleaned",
 ];
 
-/// Passes a point: returns, unless it is armed with `kill` or `stop` and this is the time.
+/// Evaluates a failpoint. Kills or stops the process if the point is armed with `kill` or `stop` for this hit.
 #[inline]
 pub fn hit(point: &'static str) {
-    let _ = fails(point); // `error` has no meaning where nothing can fail
+    let _ = fails(point); // the `error` action is ignored where nothing can fail
 }
 
-/// Passes a point at which something may fail.
+/// Evaluates a failpoint in code that can return an error.
 ///
 /// # Errors
-/// When the point is armed with `error` and this is the time.
+/// Fails if the point is armed with `error` for this hit.
 #[inline]
 pub fn fails(point: &'static str) -> io::Result<()> {
     #[cfg(debug_assertions)]
@@ -89,11 +89,11 @@ mod armed {
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(super) enum Action {
-        /// SIGKILL to this process.
+        /// Sends SIGKILL to this process.
         Kill,
-        /// SIGSTOP to this process; it goes on when it is continued.
+        /// Sends SIGSTOP to this process. It resumes on SIGCONT.
         Stop,
-        /// An I/O error.
+        /// Returns an I/O error.
         Error,
     }
 
@@ -101,7 +101,7 @@ mod armed {
     pub(super) struct Armed {
         pub point: String,
         pub action: Action,
-        /// The pass at which it acts, from 1.
+        /// The hit on which the action triggers, counting from 1.
         pub at: u64,
         passed: AtomicU64,
     }
@@ -131,13 +131,13 @@ mod armed {
                 Action::Stop => libc::SIGSTOP,
                 Action::Error => return Err(io::Error::other(format!("failpoint {} at its pass {}", self.point, self.at))),
             };
-            // To this thread, so that it goes no further. SAFETY: no memory is involved.
+            // Signal this thread, so that it runs no further. SAFETY: `raise` accesses no memory.
             unsafe { libc::raise(signal) };
             Ok(())
         }
     }
 
-    /// `POINT=ACTION@PASS`, separated by semicolons.
+    /// Parses a semicolon-separated list of `POINT=ACTION@PASS`.
     pub(super) fn parse(text: &str) -> Result<Vec<Armed>, String> {
         let one = |part: &str| {
             let (point, rest) = part.split_once('=').ok_or_else(|| format!("`{part}` is not POINT=ACTION@PASS"))?;

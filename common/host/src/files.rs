@@ -1,4 +1,4 @@
-//! Files that survive a crash and are nobody else's to read; and one optimus per data directory.
+//! Crash-safe file writes, private file permissions, and the data directory lock.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -10,30 +10,30 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
 
-/// Replaces the file at `path` by one holding `bytes`: after a crash it is the old or the new one,
-/// whole. Durable when this returns.
+/// Atomically replaces the file at `path` with `bytes`. After a crash, the file has either the old or the new content
+/// in full. The write is durable when this returns.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
     let mut beside = name.to_os_string();
-    // Our own id keeps two processes apart; what a crash left under it is overwritten.
+    // The pid keeps concurrent processes apart. A temporary file left by a crash is overwritten.
     beside.push(format!(".tmp.{}", std::process::id()));
     let beside = dir.join(beside);
     let written = (|| {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
-        file.set_permissions(fs::Permissions::from_mode(mode))?; // the umask may have taken bits; an old file had others
+        file.set_permissions(fs::Permissions::from_mode(mode))?; // override the umask, or the mode of a leftover file
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&beside, path)?;
         File::open(dir)?.sync_all()
     })();
     if written.is_err() {
-        let _ = fs::remove_file(&beside); // the error above is the one that matters
+        let _ = fs::remove_file(&beside); // best effort: the write error is the one to report
     }
     written
 }
 
-/// [`write_atomic`] with 0600, for keys and tokens.
+/// Calls [`write_atomic`] with mode 0600, for keys and tokens.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_atomic(path, bytes, 0o600)
 }
@@ -48,12 +48,12 @@ pub fn read_bounded(path: &Path, max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes a directory (and those above) with 0700; one that is there is left as it is.
+/// Creates a directory and its parents with mode 0700. An existing directory is left unchanged.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Refuses a secret file that others may read or write.
+/// Fails if users other than the owner can access a secret file.
 pub fn check_private(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
@@ -65,12 +65,12 @@ pub fn check_private(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// How long a lock may outlive its holder. What a process had forked shares its locks until it has become another program, also
-/// when the process was killed meanwhile.
+/// How long a lock may outlive its holder. A forked child shares its parent's locks until it calls `exec`, even if the
+/// parent is killed in the meantime.
 const LOCK_LINGERS: Duration = Duration::from_secs(1);
 
-/// Locks an open file or directory for this process until it is closed. False when another process holds it, and not only because
-/// that was killed this second.
+/// Locks an open file or directory until it is closed. Returns false if another process holds the lock. Retries for up
+/// to a second, in case the holder was just killed.
 pub fn lock(file: impl AsFd) -> io::Result<bool> {
     let end = Instant::now() + LOCK_LINGERS;
     loop {
@@ -83,7 +83,7 @@ pub fn lock(file: impl AsFd) -> io::Result<bool> {
     }
 }
 
-/// Why a data directory cannot be taken.
+/// An error from locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     #[error("another optimus already runs on {}, pid {pid}", dir.display())]
@@ -96,23 +96,23 @@ pub enum LockError {
     },
 }
 
-/// Holds a data directory for this process; released when dropped, also by `kill -9`.
+/// An exclusive lock on a data directory. It is released on drop or when the process dies, even by `kill -9`.
 #[derive(Debug)]
 pub struct DataDirLock {
     _file: File,
 }
 
 impl DataDirLock {
-    /// Makes the directory (0700) if needed and locks it.
+    /// Creates the directory with mode 0700 if needed, and locks it.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join("lock");
         let io = |source| LockError::Io { path: path.clone(), source };
         create_private_dir(dir).map_err(io)?;
-        // Close-on-exec (std's default) keeps the lock from living on in a child.
+        // Close-on-exec (the std default) stops a child process from keeping the lock.
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).map_err(io)?;
         if !lock(&file).map_err(io)? {
             let mut pid = String::new();
-            let _ = (&mut file).take(32).read_to_string(&mut pid); // only for the message
+            let _ = (&mut file).take(32).read_to_string(&mut pid); // only used in the error message
             let pid = pid.trim();
             let pid = if !pid.is_empty() && pid.bytes().all(|b| b.is_ascii_digit()) { pid } else { "unknown" };
             return Err(LockError::Taken { dir: dir.to_owned(), pid: pid.to_owned() });
@@ -160,7 +160,7 @@ mod tests {
         let open = || File::open(dir.path()).unwrap();
         let held = open();
         assert!(lock(&held).unwrap());
-        // What a child shares with a killed parent: the same open file, closed a little later.
+        // Simulate the child of a killed parent: it shares the open file and closes it a little later.
         let child = held.try_clone().unwrap();
         drop(held);
         let closes = thread::spawn(move || {

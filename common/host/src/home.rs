@@ -1,11 +1,11 @@
-//! A tokio runtime with one worker thread, for tasks that wake each other and must not wait behind others.
+//! A Tokio runtime with a single worker thread, for latency-sensitive tasks that wake each other.
 //!
-//! A write passes through a dozen tasks of consensus and QUIC, one after the other. On a runtime of several workers each
-//! wakes a worker that looks for more work and finds none, which on few cores costs more than the write; and a long
-//! computation on one of them holds up a heartbeat. A server has its consensus and its QUIC traffic here, and everything
-//! else (the API, loops of the leader) on the runtime of the process. Blocking work goes to `spawn_blocking`, as ever.
+//! A write passes through a dozen Raft and QUIC tasks in sequence. On a multi-worker runtime, each wake-up unparks a
+//! worker that finds nothing to do, which costs more than the write itself on a host with few cores. A long computation
+//! on a shared worker would also delay heartbeats. A server therefore runs Raft and QUIC here, and everything else (the
+//! API and the leader's loops) on the main runtime. Blocking work goes to `spawn_blocking` as usual.
 //!
-//! Between writes that follow each other closely its thread does not sleep: [`busy_poll`].
+//! The thread does not sleep between closely spaced writes; see [`busy_poll`].
 
 use std::future::Future;
 
@@ -13,33 +13,33 @@ use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 
 use crate::busy_poll;
 
-/// The runtime. Its tasks are cancelled when this is dropped; whoever needs them to end in order joins them before.
+/// A single-worker runtime. Dropping it cancels its tasks, so join them first for a graceful shutdown.
 #[derive(Debug)]
 pub struct Home(Option<Runtime>);
 
 impl Home {
-    /// Starts the worker thread, called `name`.
+    /// Starts the worker thread with the given `name`.
     ///
     /// # Errors
-    /// When the host gives no thread, or no epoll instance.
+    /// Fails if the thread or the epoll instance cannot be created.
     pub fn new(name: &str) -> std::io::Result<Self> {
         Ok(Self(Some(busy_poll::build(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all())?)))
     }
 
-    /// To start tasks there.
+    /// Returns a handle for spawning tasks on this runtime.
     pub fn handle(&self) -> &Handle {
         self.0.as_ref().expect("it is taken out only when dropped").handle()
     }
 
-    /// What is made while the guard lives (sockets, timers, tasks) belongs there.
+    /// Enters the runtime. Sockets, timers and tasks created while the guard is alive belong to it.
     pub fn enter(&self) -> EnterGuard<'_> {
         self.handle().enter()
     }
 
-    /// Runs `task` there and waits for it; when the wait is given up, the task ends.
+    /// Runs `task` on this runtime and waits for its result. Dropping the future aborts the task.
     ///
     /// # Panics
-    /// When `task` panics.
+    /// Panics if `task` panics.
     pub async fn run<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> T {
         run_on(self.handle(), task).await
     }
@@ -47,17 +47,17 @@ impl Home {
 
 impl Drop for Home {
     fn drop(&mut self) {
-        // Waiting for its threads is not allowed where this is dropped: inside another runtime.
+        // This is dropped inside another runtime, where blocking on the worker thread is not allowed.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-/// Runs `task` on the runtime of `home` and waits for it; when the wait is given up, the task ends.
+/// Runs `task` on the runtime `home` and waits for its result. Dropping the future aborts the task.
 ///
 /// # Panics
-/// When `task` panics, or the runtime is gone.
+/// Panics if `task` panics or the runtime has shut down.
 pub async fn run_on<T: Send + 'static>(home: &Handle, task: impl Future<Output = T> + Send + 'static) -> T {
     match tokio_util::task::AbortOnDropHandle::new(home.spawn(task)).await {
         Ok(done) => done,

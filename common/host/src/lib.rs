@@ -1,5 +1,5 @@
-//! The real side of the traits in `optimus-common`: this host's clock, randomness, tasks and disk; and what
-//! both shells share of files, TLS, QUIC and logging.
+//! Host implementations of the traits in `optimus-common` (clock, entropy, task spawning and disk), and the file, TLS,
+//! QUIC and logging helpers that the server and the agent share.
 
 pub mod bundle;
 pub mod busy_poll;

@@ -1,13 +1,15 @@
-//! How many files this process may have open.
+//! Raises the open file limit (`RLIMIT_NOFILE`).
 //!
-//! A server has one for each connection; an agent has a dozen for each copy, to sample it and to hear of its end. A process usually
-//! begins with 1,024, for the sake of programs that can count no further, and may have many more if it asks.
+//! A server needs one descriptor per connection. An agent needs about a dozen per allocation, to sample metrics and to
+//! detect its exit. The soft limit is usually 1,024, for programs that cannot handle more, but a process may raise it
+//! to the much higher hard limit.
 
 use std::sync::OnceLock;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises it to what is allowed, once. Gives what it was before, for what is started from here; unset: there was no limit.
+/// Raises the soft limit to the hard limit on the first call. Returns the original soft limit for use in child
+/// processes, or `None` if it was unlimited.
 pub fn raise() -> Option<u64> {
     static BEFORE: OnceLock<Option<u64>> = OnceLock::new();
     *BEFORE.get_or_init(|| {

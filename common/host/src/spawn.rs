@@ -1,4 +1,4 @@
-//! Background tasks on tokio, tracked so that a shut-down can wait for them, and loops that outlive a panic.
+//! Background tasks that can be joined at shutdown, and loops that restart after a panic.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,19 +12,21 @@ use optimus_common::env::{Clock, Spawn};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// First and longest pause before a loop that panicked begins again. After a longer time without a panic the first one comes again.
+/// Initial and maximum backoff before restarting a loop that panicked. The backoff resets once the loop has run for
+/// longer than the maximum.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// How many background tasks of this process have panicked. Each is a fault of ours.
+/// Returns the number of panics in this process's background tasks. Each one is a bug.
 pub fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// Runs a loop that must not be missing, until it returns: if it panics it begins again after a pause, unless `end` comes first. For
-/// loops that decide anew from what there is; what one had only in its memory is gone.
+/// Runs an essential loop until it returns, restarting it with backoff after a panic unless `end` is cancelled.
+/// In-memory state is lost on a restart, so use this only for loops that recompute their decisions from the current
+/// state.
 pub async fn keep_up<F: Future<Output = ()>>(name: &'static str, clock: &dyn Clock, end: &CancellationToken, mut begin: impl FnMut() -> F) {
     let mut pause = PAUSE_FIRST;
     loop {
@@ -44,7 +46,7 @@ pub async fn keep_up<F: Future<Output = ()>>(name: &'static str, clock: &dyn Clo
     }
 }
 
-/// All tasks started through an [`optimus_common::env::Env`].
+/// Tracks all tasks spawned through an [`optimus_common::env::Env`].
 #[derive(Debug, Clone, Default)]
 pub struct Tasks(TaskTracker);
 
@@ -53,21 +55,21 @@ impl Tasks {
         Self::default()
     }
 
-    /// Waits until every task has ended, at most for `patience`; tells whether they have. Tasks end
-    /// because their owners told them to; this ends none.
+    /// Waits for all tasks to finish, and returns false if the timeout expires first. This cancels nothing: each task's
+    /// owner must stop it.
     pub async fn join(&self, patience: Duration) -> bool {
         self.0.close();
         tokio::time::timeout(patience, self.0.wait()).await.is_ok()
     }
 
-    /// How many tasks run.
+    /// Returns the number of running tasks.
     pub fn running(&self) -> usize {
         self.0.len()
     }
 }
 
 impl Spawn for Tasks {
-    /// A panic ends the task alone and is logged.
+    /// Spawns `task`. A panic is logged and ends only that task.
     fn spawn(&self, name: &'static str, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         self.0.spawn(std::future::poll_fn(move |cx| match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(cx))) {
             Ok(poll) => poll,

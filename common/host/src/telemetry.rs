@@ -1,24 +1,24 @@
-//! Structured logs on stderr. stdout belongs to data.
+//! Structured logging to stderr. Stdout is reserved for data.
 
 use std::error::Error;
 use std::fmt;
 
 use tracing_subscriber::EnvFilter;
 
-/// Environment variable with a filter such as `info,optimus_agent=debug`; it wins over the option.
+/// Environment variable that holds a log filter such as `info,optimus_agent=debug`. It overrides [`Options::filter`].
 pub const FILTER_VARIABLE: &str = "OPTIMUS_LOG";
 
-/// How a log line looks.
+/// The log output format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Format {
-    /// For people; coloured on a terminal.
+    /// Human-readable text, coloured on a terminal.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What to log and how.
+/// Logging configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub format: Format,
@@ -32,7 +32,7 @@ impl Default for Options {
     }
 }
 
-/// Why logging cannot start.
+/// An error from initializing logging.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     #[error("invalid log filter `{filter}`")]
@@ -45,7 +45,7 @@ pub enum TelemetryError {
     Start(#[source] Box<dyn Error + Send + Sync>),
 }
 
-/// Starts logging for the whole process; once.
+/// Installs the global log subscriber. Call this once per process.
 pub fn init(options: &Options) -> Result<(), TelemetryError> {
     let filter = std::env::var(FILTER_VARIABLE).ok().filter(|f| !f.is_empty()).unwrap_or_else(|| options.filter.clone());
     let env = EnvFilter::try_new(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
@@ -58,7 +58,7 @@ pub fn init(options: &Options) -> Result<(), TelemetryError> {
     .map_err(TelemetryError::Start)
 }
 
-/// Shows an error with its causes: `failed to write X: permission denied`.
+/// Displays an error with its sources, for example `failed to write X: permission denied`.
 pub struct Chain<'a>(pub &'a (dyn Error + 'static));
 
 impl fmt::Display for Chain<'_> {

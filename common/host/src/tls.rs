@@ -1,14 +1,14 @@
-//! TLS as every connection of Optimus uses it: ring passed explicitly, certificates of the cluster CA
-//! only, time from the [`Clock`].
+//! TLS configuration for all Optimus connections. The ring provider is passed explicitly, only the cluster CA is
+//! trusted, and time comes from the [`Clock`].
 //!
-//! A certificate says who its holder is in one URI: `spiffe://<cluster>/agent/<node id>` or
-//! `spiffe://<cluster>/server/<number>`. Servers also carry the DNS name [`SERVER_NAME`], which the CA
-//! gives to nobody else, so clients check the role by checking the name, whatever address they dialled.
+//! A certificate identifies its holder with one URI: `spiffe://<cluster>/agent/<node id>` or
+//! `spiffe://<cluster>/server/<number>`. Server certificates also carry the DNS name [`SERVER_NAME`], which the CA
+//! issues to no other role. Clients therefore verify the role by verifying that name, whichever address they dialled.
 //!
-//! **Expiry.** A client certificate that expired less than [`RENEWAL_GRACE`] ago passes the handshake;
-//! the session behind it may renew and nothing else ([`PeerIdentity::not_after`] tells). Without this
-//! a weekend without servers would lock every agent out of its own cluster. The same holds for one whose CA was replaced
-//! while the agent was away, if its key is the one on record. Certificates of servers follow the rules of [`PinnedKeys`].
+//! **Expiry.** A client certificate that expired less than [`RENEWAL_GRACE`] ago passes the handshake, but its session
+//! may only renew the certificate (see [`PeerIdentity::not_after`]). Otherwise a weekend-long server outage would lock
+//! every agent out of the cluster. The same applies if the CA was rotated while the agent was offline, provided that
+//! its key matches the registered one. Server certificates follow the rules of [`PinnedKeys`].
 
 mod members;
 mod operators;
@@ -37,15 +37,15 @@ pub use self::operators::{OperatorsCertificate, OperatorsError};
 pub use self::peers::{ExpectedServer, NoPins, PinTable, PinnedKeys, peer_client};
 pub use self::roots::{ROOTS_MAX, Roots};
 
-/// DNS name in the certificate of every server and of nothing else.
+/// The DNS name in every server certificate. No other certificate has it.
 pub const SERVER_NAME: &str = "server.optimus.internal";
-/// How long after its expiry an agent's certificate may still be used to renew it. Its key is on record and can be
-/// revoked at any time, so this only bounds what nobody remembers; a host may well be off for a season.
+/// How long an expired agent certificate can still be used for renewal. The agent's key is registered and can be
+/// revoked at any time, so this only limits forgotten nodes. It is long because a host may be off for months.
 pub const RENEWAL_GRACE: Span = Span(400 * 24 * 3_600_000);
-/// Longest certificate or certificate request looked at.
+/// Maximum size of a certificate or certificate signing request.
 pub const DER_MAX: usize = 8 << 10;
 
-/// The one provider of cryptography.
+/// Returns the shared crypto provider (ring).
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
@@ -55,7 +55,7 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-/// Gives rustls the time of our clock.
+/// Adapts a [`Clock`] to the rustls time provider interface.
 pub struct EnvTime(pub Arc<dyn Clock>);
 
 impl fmt::Debug for EnvTime {
@@ -69,7 +69,7 @@ impl TimeProvider for EnvTime {
     }
 }
 
-/// Why a certificate, key or request cannot be used.
+/// An error from using a certificate, key or certificate signing request.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("malformed certificate: {0}")]
@@ -84,7 +84,7 @@ pub enum TlsError {
     Verifier(String),
 }
 
-/// Who a certificate speaks for.
+/// The agent or server that a certificate identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Agent(NodeId),
@@ -100,12 +100,12 @@ impl fmt::Display for Role {
     }
 }
 
-/// The URI that names `role` in `cluster`.
+/// Returns the SPIFFE URI for `role` in `cluster`.
 pub fn spiffe_uri(cluster: ClusterId, role: Role) -> String {
     format!("spiffe://{cluster}/{role}")
 }
 
-/// What a certificate says of its holder. Only as good as the check of its signature, which the handshake made.
+/// The identity in a certificate. It is trustworthy only if the signature was verified, as the handshake does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerIdentity {
     pub cluster: ClusterId,
@@ -117,7 +117,7 @@ pub struct PeerIdentity {
 }
 
 impl PeerIdentity {
-    /// Reads it from a certificate in DER.
+    /// Parses the identity from a DER certificate.
     pub fn of(certificate: &[u8]) -> Result<Self, TlsError> {
         if certificate.len() > DER_MAX {
             return Err(TlsError::Certificate(format!("{} bytes are more than {DER_MAX}", certificate.len())));
@@ -129,7 +129,7 @@ impl PeerIdentity {
             x509_parser::extensions::GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
-        // Exactly one: with two, two readers might pick different ones.
+        // Require exactly one URI. With two, different readers might pick different identities.
         let (Some(uri), None) = (uris.next(), uris.next()) else { return Err(TlsError::NoIdentity) };
         let (cluster, role) = parse_uri(uri).ok_or(TlsError::NoIdentity)?;
         let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
@@ -151,7 +151,7 @@ fn parse_uri(uri: &str) -> Option<(ClusterId, Role)> {
         ("server", number) => Role::Server(number.parse().ok()?),
         _ => return None,
     };
-    // Compared as a whole, so that only the one spelling we write is an identity.
+    // Accept only the canonical spelling, by formatting the URI again and comparing.
     (spiffe_uri(cluster, role) == uri).then_some((cluster, role))
 }
 
@@ -163,18 +163,18 @@ impl Key {
         rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(TlsError::Generate)
     }
 
-    /// From PKCS#8 in DER.
+    /// Parses a PKCS#8 DER key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, TlsError> {
         let der = PrivatePkcs8KeyDer::from(der);
         rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(TlsError::Generate)
     }
 
-    /// PKCS#8 in DER. Secret.
+    /// Returns the private key as PKCS#8 DER. The result is secret.
     pub fn to_pkcs8(&self) -> zeroize::Zeroizing<Vec<u8>> {
         zeroize::Zeroizing::new(self.0.serialize_der())
     }
 
-    /// For signing certificates.
+    /// Returns the key pair, for signing certificates.
     pub fn pair(&self) -> &rcgen::KeyPair {
         &self.0
     }
@@ -191,7 +191,8 @@ impl Key {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.0.serialize_der()))
     }
 
-    /// A PKCS#10 request in DER. It proves possession of the key; what it says beside that, the CA ignores.
+    /// Creates a PKCS#10 certificate signing request in DER. It proves possession of the key, and the CA ignores its
+    /// other contents.
     pub fn request(&self) -> Result<Vec<u8>, TlsError> {
         let request = rcgen::CertificateParams::default().serialize_request(&self.0).map_err(TlsError::Generate)?;
         Ok(request.der().to_vec())
@@ -210,8 +211,8 @@ fn client_builder(clock: &Arc<dyn Clock>) -> Result<rustls::ConfigBuilder<rustls
         .map_err(TlsError::Setup)
 }
 
-/// A client of the cluster's servers with a certificate of its own, which trusts the CAs `roots` (DER). Dial as
-/// [`SERVER_NAME`].
+/// Builds a client config for connecting to the cluster's servers with a client certificate. It trusts the CAs in
+/// `roots` (DER). Dial with [`SERVER_NAME`].
 pub fn member_client<T: AsRef<[u8]>>(
     roots: &[T],
     certificate: &[u8],
@@ -225,11 +226,12 @@ pub fn member_client<T: AsRef<[u8]>>(
         .with_client_auth_cert(vec![CertificateDer::from(certificate.to_vec())], key.private_der())
         .map_err(TlsError::Setup)?;
     config.alpn_protocols = vec![alpn.to_vec()];
-    config.resumption = rustls::client::Resumption::disabled(); // each session proves itself anew
+    config.resumption = rustls::client::Resumption::disabled(); // every session must authenticate again
     Ok(config)
 }
 
-/// A client that knows nothing but the SHA-256 of the CA, and has no certificate. Dial as [`SERVER_NAME`].
+/// Builds a client config that has no certificate and trusts only the CA with the given SHA-256. Dial with
+/// [`SERVER_NAME`].
 pub fn pinned_client(ca_sha256: [u8; 32], alpn: &[u8], clock: &Arc<dyn Clock>) -> Result<rustls::ClientConfig, TlsError> {
     let mut config =
         client_builder(clock)?.dangerous().with_custom_certificate_verifier(Arc::new(PinnedCa { ca_sha256 })).with_no_client_auth();
@@ -238,11 +240,11 @@ pub fn pinned_client(ca_sha256: [u8; 32], alpn: &[u8], clock: &Arc<dyn Clock>) -
     Ok(config)
 }
 
-/// What a rustls error of [`pinned_client`] holds when the server is of another cluster.
+/// The rustls error message from a [`pinned_client`] when the server belongs to a different cluster.
 pub const PIN_MISMATCH: &str = "the server is of another cluster than expected";
 
-/// Takes the CA from the server's chain if, and only if, its hash is the pinned one; then checks the
-/// chain, the name and the validity as always.
+/// Finds the CA with the pinned hash in the server's chain, then verifies the chain, name and validity against it as
+/// usual.
 #[derive(Debug)]
 struct PinnedCa {
     ca_sha256: [u8; 32],
@@ -263,7 +265,7 @@ impl ServerCertVerifier for PinnedCa {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .map_err(|e| rustls::Error::General(e.to_string()))?;
-        // During a CA rotation the way to the pinned CA leads over the new one, certified by the old.
+        // During a CA rotation, the chain reaches the pinned CA through the new CA, which the old one cross-signed.
         verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
@@ -290,9 +292,10 @@ impl ServerCertVerifier for PinnedCa {
     }
 }
 
-/// The server side for machines: asks for a certificate of the cluster CA. A client without one passes
-/// the handshake (it may redeem a join token); whoever serves a protocol for members must look at
-/// the peer's identity before the first byte. `pins` says which servers are members.
+/// Builds the server config for connections from agents and other servers. It requests a certificate issued by the
+/// cluster CA, but a client without one passes the handshake so that it can redeem a join token. Handlers of
+/// member-only protocols must therefore check the peer's identity before reading any data. `pins` lists the member
+/// servers.
 pub fn machine_server(
     roots: &Arc<Roots>,
     certificates: Arc<dyn rustls::server::ResolvesServerCert>,
@@ -306,13 +309,13 @@ pub fn machine_server(
         .with_client_cert_verifier(Arc::new(MemberVerifier { roots: roots.clone(), pins }))
         .with_cert_resolver(certificates);
     config.alpn_protocols = alpn.iter().map(|a| a.to_vec()).collect();
-    // No resumption: each session shows its certificate, so that revocation holds for all of them.
+    // Disable resumption. Every session must present its certificate, so that revocation always takes effect.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(config)
 }
 
-/// The server side for people and their tools: HTTPS without client certificates, by TLS 1.3.
+/// Builds the server config for users and their tools: HTTPS over TLS 1.3, without client certificates.
 pub fn https_server(
     certificates: Arc<dyn rustls::server::ResolvesServerCert>,
     clock: &Arc<dyn Clock>,
@@ -326,8 +329,9 @@ pub fn https_server(
     Ok(config)
 }
 
-/// Checks client certificates as webpki does, but lets expired ones through: of agents within [`RENEWAL_GRACE`], of
-/// servers as [`PinnedKeys`] says; and agents with the key on record, whoever signed for it.
+/// Verifies client certificates with webpki, with three exceptions. It accepts expired agent certificates within
+/// [`RENEWAL_GRACE`], expired server certificates that match [`PinnedKeys`], and agent certificates from any issuer if
+/// the key is the registered one.
 #[derive(Debug)]
 struct MemberVerifier {
     roots: Arc<Roots>,
@@ -339,7 +343,7 @@ impl ClientCertVerifier for MemberVerifier {
         false
     }
 
-    /// None: a client has one certificate to show, and the authorities may change while we run.
+    /// Sends no hints, because a client has only one certificate and the trusted CAs can change at runtime.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -359,7 +363,8 @@ impl ClientCertVerifier for MemberVerifier {
             _ => false,
         };
         let check = |at| match verifier.verify_client_cert(end_entity, intermediates, at) {
-            // The handshake proves that it has the key, and a key says more than a CA that may be gone.
+            // The handshake proves possession of the registered key, which is stronger evidence than a CA that may be
+            // retired.
             Err(InvalidCertificate(CertificateError::UnknownIssuer)) if on_record() => Ok(()),
             checked => checked.map(drop),
         };
@@ -382,7 +387,7 @@ impl ClientCertVerifier for MemberVerifier {
             }
         };
         if again {
-            // Everything else about it must hold at the last moment of its life.
+            // All other checks must pass as of the certificate's last valid moment.
             check(peers::last_moment(&identity))?;
         }
         Ok(ClientCertVerified::assertion())

@@ -1,7 +1,7 @@
-//! QUIC as agents and servers speak it: the tuning, the limits, and the one place that reads and writes frames.
+//! The QUIC transport for agents and servers: tuning, limits, and reading and writing frames.
 //!
-//! Windows are a quarter of quinn's defaults' memory at rest and enough for a desired set; no buffer is
-//! held while a stream is idle, since a server has thousands of them.
+//! The flow control windows use a quarter of the idle memory of quinn's defaults and are large enough for a desired
+//! set. An idle stream holds no buffer, because a server has thousands of them.
 
 mod drivers;
 mod reset;
@@ -20,76 +20,78 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use self::drivers::OpenedOn;
 pub use self::reset::server_endpoint;
 
-/// Each side proves it is there this often.
+/// Interval between keep-alive packets.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// A connection on which nothing was heard for so long is dead.
+/// A connection that receives nothing for this long is closed.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time from the first packet to the end of the handshake, and again to the first frame.
+/// Timeout from the first packet to the end of the handshake, and again from there to the first frame.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest frame before the other side has shown who it is, and its greeting.
+/// Maximum frame size before the peer has authenticated, including its hello frame.
 pub const GREETING_MAX: usize = 256 << 10;
-/// Streams an agent may have open to a server: its own, those of artifacts it fetches, and three for each run that works on
-/// backups another node keeps. Further ones wait.
+/// Maximum concurrent streams from an agent to a server: its own stream, artifact downloads, and three for each backup
+/// operation on a repository hosted by another node. Further streams wait.
 pub const STREAMS_TO_SERVER: u32 = 16;
-/// Streams a server may have open to one agent: requests for logs, and people inside its copies. Further ones wait.
+/// Maximum concurrent streams from a server to one agent, for log requests and attach sessions. Further streams wait.
 pub const STREAMS_TO_AGENT: u32 = 96;
-/// Handshakes quinn holds for us before it drops packets of new ones.
+/// Maximum pending handshakes. Beyond this, quinn drops the packets of new connections.
 pub const INCOMING_MAX: usize = 1024;
 
 const STREAM_WINDOW: u32 = 256 << 10;
-/// Room for every stream's window: logs that nobody reads fill theirs, and must not stop the control
-/// stream. Costs memory only while data waits.
+/// The sum of all stream windows, so that unread log streams with full windows cannot block the control stream. It uses
+/// memory only while data is buffered.
 const CONNECTION_WINDOW: u32 = (STREAMS_TO_AGENT + STREAMS_TO_SERVER + 1) * STREAM_WINDOW;
 const SEND_WINDOW: u64 = 1 << 20;
-/// First guess of an agent's round trip: a lost first packet is sent again after three of them, so an
-/// agent that knocks while its server starts is let in soon after.
+/// Initial round-trip estimate for agents. A lost first packet is resent after three times this, so an agent that
+/// connects while its server is starting gets through soon afterwards.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Payload read at once; also what a frame's buffer starts with, however long the frame claims to be.
+/// Maximum payload read at once. It also caps a frame's initial buffer, whatever length the frame claims.
 const READ_STEP: usize = 64 << 10;
 
-/// How servers prove to each other that they are there.
+/// Keep-alive interval between servers.
 pub const PEER_KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// A server not heard by another for so long is gone; callers that wait for answers notice sooner.
+/// Idle timeout between servers. Callers waiting for a response detect a failure sooner.
 pub const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Requests to agents one server may have under way through another. Further ones wait.
+/// Maximum concurrent agent requests that one server relays through another. Further requests wait.
 pub const RELAY_STREAMS: u32 = 64;
-/// Calls one server may have open at another. Further ones wait.
+/// Maximum concurrent calls from one server to another. Further calls wait.
 pub const PEER_STREAMS: u32 = 128;
-/// Servers are near each other: a lost first packet is sent again after three of these.
+/// Initial round-trip estimate between servers, which are close together. A lost first packet is resent after three
+/// times this.
 const PEER_INITIAL_RTT: Duration = Duration::from_millis(20);
-/// A batch of entries leaves within two round trips on a fresh connection too. More overflows the socket at the other end.
+/// Initial congestion window. It lets a batch of entries go out within two round trips on a new connection. A larger
+/// one overflows the receiver's socket buffer.
 const PEER_INITIAL_WINDOW: u64 = 64 << 10;
-/// What waits to be sent to one server. All bodies of the calls that can be under way belong in here: a snapshot that
-/// filled the window would hold up heartbeats behind it. Costs memory only while data waits.
+/// Send buffer limit per peer server. It must fit the bodies of all calls that can be in flight, or a snapshot could
+/// fill it and delay heartbeats. It uses memory only while data is buffered.
 const PEER_SEND_WINDOW: u64 = 256 << 20;
 
-/// Codes with which we close a connection; the text beside them is for people.
+/// Application close codes. The accompanying reason text is human-readable.
 pub mod close {
-    /// Done.
+    /// Normal close.
     pub const DONE: u32 = 0;
-    /// The peer is not let in; the text is `CODE message`.
+    /// The peer was rejected. The reason text is `CODE message`.
     pub const REFUSED: u32 = 1;
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     pub const PROTOCOL: u32 = 2;
-    /// A newer session of the same node has taken over.
+    /// A newer session of the same node replaced this one.
     pub const REPLACED: u32 = 3;
-    /// This side is stopping, or not the one to talk to at the moment.
+    /// This side is shutting down, or is currently not the right server to connect to.
     pub const GOING_AWAY: u32 = 4;
-    /// Not heard for longer than the lease.
+    /// Nothing was received from the peer for longer than the lease.
     pub const SILENT: u32 = 5;
 }
 
-/// Which end of a connection.
+/// An end of a connection between an agent and a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Server,
     Agent,
 }
 
-/// An agent's stream of what it uses, and the one that takes its place.
+/// An agent's resource usage stream, plus one to replace it.
 const UNI_STREAMS_TO_SERVER: u32 = 2;
 
-/// Why QUIC cannot be set up.
+/// An error from setting up QUIC.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     #[error("TLS settings do not fit QUIC")]
@@ -102,7 +104,7 @@ pub enum SetupError {
     },
 }
 
-/// The tuned transport of one side.
+/// Returns the transport configuration for `side`.
 pub fn transport(side: Side) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     config
@@ -124,19 +126,19 @@ pub fn transport(side: Side) -> Arc<TransportConfig> {
     Arc::new(config)
 }
 
-/// A server's QUIC settings around its TLS settings.
+/// Builds a server's QUIC configuration from its TLS configuration.
 pub fn server_config(tls: rustls::ServerConfig) -> Result<quinn::ServerConfig, SetupError> {
     let crypto = QuicServerConfig::try_from(tls).map_err(SetupError::Tls)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config
         .transport_config(transport(Side::Server))
         .max_incoming(INCOMING_MAX)
-        .incoming_buffer_size(64 << 10) // a client hello with room; the rest of a handshake comes after we accept
+        .incoming_buffer_size(64 << 10) // fits a ClientHello; the rest of the handshake arrives after accept
         .incoming_buffer_size_total(16 << 20);
     Ok(config)
 }
 
-/// An agent's QUIC settings around its TLS settings.
+/// Builds an agent's QUIC configuration from its TLS configuration.
 pub fn client_config(tls: rustls::ClientConfig) -> Result<quinn::ClientConfig, SetupError> {
     let crypto = QuicClientConfig::try_from(tls).map_err(SetupError::Tls)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
@@ -144,12 +146,12 @@ pub fn client_config(tls: rustls::ClientConfig) -> Result<quinn::ClientConfig, S
     Ok(config)
 }
 
-/// QUIC settings of a server that dials another one, around its TLS settings.
+/// Builds the QUIC configuration for dialling another server.
 pub fn peer_config(tls: rustls::ClientConfig) -> Result<quinn::ClientConfig, SetupError> {
     between_servers(tls, 4 * STREAM_WINDOW, 64 * STREAM_WINDOW)
 }
 
-/// The same for requests that are passed on: an answer nobody reads fills its own window and holds up no other.
+/// Like [`peer_config`], for relayed requests. An unread response fills only its own window and does not block others.
 pub fn relay_config(tls: rustls::ClientConfig) -> Result<quinn::ClientConfig, SetupError> {
     between_servers(tls, STREAM_WINDOW, RELAY_STREAMS * STREAM_WINDOW)
 }
@@ -164,7 +166,7 @@ fn between_servers(tls: rustls::ClientConfig, stream_window: u32, window: u32) -
         .stream_receive_window(VarInt::from_u32(stream_window))
         .receive_window(VarInt::from_u32(window))
         .send_window(PEER_SEND_WINDOW)
-        .max_concurrent_bidi_streams(VarInt::from_u32(0)) // calls go one way
+        .max_concurrent_bidi_streams(VarInt::from_u32(0)) // only the dialling side opens streams
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .initial_rtt(PEER_INITIAL_RTT)
@@ -175,7 +177,7 @@ fn between_servers(tls: rustls::ClientConfig, stream_window: u32, window: u32) -
     Ok(config)
 }
 
-/// A UDP socket to dial from: IPv6 and IPv4 where the host has both. Its connections are driven on the caller's runtime.
+/// Opens a client endpoint, dual-stack if the host supports it. Its connections are driven on the caller's runtime.
 pub fn client_endpoint() -> Result<quinn::Endpoint, SetupError> {
     let v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     let socket = for_both_families().or_else(|_| UdpSocket::bind(v4));
@@ -190,7 +192,7 @@ fn for_both_families() -> std::io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Why a frame was not read or written.
+/// An error from reading or writing a frame.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("the stream ended inside a frame")]
@@ -208,7 +210,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// True when the other side broke the protocol, as opposed to the connection having gone.
+    /// Returns true for a protocol violation by the peer, and false for a broken stream or connection.
     pub fn is_violation(&self) -> bool {
         match self {
             FrameError::CutOff | FrameError::TooLong { .. } | FrameError::Decode(_) => true,
@@ -216,7 +218,7 @@ impl FrameError {
         }
     }
 
-    /// Why the connection is gone, if that is the cause.
+    /// Returns the underlying connection error, if the connection was lost.
     pub fn connection(&self) -> Option<&ConnectionError> {
         match self {
             FrameError::Read(ReadError::ConnectionLost(e)) | FrameError::Write(WriteError::ConnectionLost(e)) => Some(e),
@@ -233,7 +235,7 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// `limit`: longest payload taken.
+    /// Creates a reader that accepts payloads of up to `limit` bytes.
     pub fn new(stream: RecvStream, limit: usize) -> Self {
         FrameReader { stream, limit: limit.min(FRAME_MAX) }
     }
@@ -242,7 +244,7 @@ impl FrameReader {
         self.limit = limit.min(FRAME_MAX);
     }
 
-    /// The next message; `None` at the end of the stream. Not cancel-safe: a frame may be half read.
+    /// Reads the next message, or `None` at the end of the stream. Not cancel-safe: a frame may be partly read.
     pub async fn next(&mut self) -> Result<Option<Message>, FrameError> {
         let mut head = [0u8; FRAME_HEAD];
         let mut have = 0;
@@ -257,7 +259,7 @@ impl FrameReader {
         if length > self.limit {
             return Err(FrameError::TooLong { length, limit: self.limit });
         }
-        // Grows with what arrives: a claim of 8 MiB costs its sender 8 MiB.
+        // Grow the buffer as data arrives, so that a peer must send 8 MiB to make us allocate 8 MiB.
         let mut payload = Vec::with_capacity(length.min(READ_STEP));
         while payload.len() < length {
             match self.stream.read_chunk((length - payload.len()).min(READ_STEP), true).await? {
@@ -268,14 +270,14 @@ impl FrameReader {
         Ok(Some(Message::decode(kind, version, &payload)?))
     }
 
-    /// What follows the frames read so far.
+    /// Returns the stream, to read the raw data after the last frame.
     pub fn into_stream(self) -> RecvStream {
         self.stream
     }
 
-    /// Tells the sender that no more is wanted.
+    /// Asks the peer to stop sending.
     pub fn stop(&mut self) {
-        let _ = self.stream.stop(VarInt::from_u32(close::DONE)); // already ended: nothing to stop
+        let _ = self.stream.stop(VarInt::from_u32(close::DONE)); // fails only if the stream has already ended
     }
 }
 
@@ -290,12 +292,12 @@ impl FrameWriter {
         FrameWriter { stream }
     }
 
-    /// Waits while the other side reads too slowly. Not cancel-safe.
+    /// Sends a message, waiting if the peer applies backpressure. Not cancel-safe.
     pub async fn send(&mut self, message: impl Into<Message>) -> Result<(), FrameError> {
         self.send_encoded(&message.into().encode()).await
     }
 
-    /// Sends a frame that was encoded before.
+    /// Sends an already encoded frame.
     pub async fn send_encoded(&mut self, frame: &[u8]) -> Result<(), FrameError> {
         let length = frame.len().saturating_sub(4);
         if length > FRAME_MAX {
@@ -305,23 +307,23 @@ impl FrameWriter {
         Ok(())
     }
 
-    /// For what is no frame and follows them.
+    /// Returns the stream, to write raw data after the last frame.
     pub fn into_stream(self) -> SendStream {
         self.stream
     }
 
-    /// Ends the stream; what was written is still delivered.
+    /// Finishes the stream. Data already written is still delivered.
     pub fn finish(&mut self) -> Result<(), FrameError> {
         Ok(self.stream.finish()?)
     }
 
-    /// Resolves when the other side wants no more or has everything of a finished stream.
+    /// Resolves when the peer stops the stream or has received all of a finished stream.
     pub async fn stopped(&self) {
-        let _ = self.stream.stopped().await; // a lost connection ends the wait too
+        let _ = self.stream.stopped().await; // a lost connection also ends the wait
     }
 }
 
-/// Sends a refusal, gives it a moment to arrive and closes the connection with the same words.
+/// Sends a rejection, waits briefly for its delivery, and closes the connection with the same reason.
 pub async fn refuse(connection: &quinn::Connection, writer: Option<&mut FrameWriter>, refused: Refused) {
     const ARRIVAL: Duration = Duration::from_secs(1);
     let text = format!("{} {}", refused.code, refused.message);
@@ -332,12 +334,12 @@ pub async fn refuse(connection: &quinn::Connection, writer: Option<&mut FrameWri
             writer.stopped().await;
             Ok::<_, FrameError>(())
         };
-        let _ = tokio::time::timeout(ARRIVAL, sent).await; // the close below says the same
+        let _ = tokio::time::timeout(ARRIVAL, sent).await; // the close below carries the same reason
     }
     connection.close(VarInt::from_u32(close::REFUSED), text.as_bytes());
 }
 
-/// Says in a sentence why a connection ended or never came to be.
+/// Returns a human-readable description of why a connection closed or failed to open.
 pub fn explain(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(frame) => {
@@ -354,7 +356,7 @@ pub fn explain(error: &ConnectionError) -> String {
     }
 }
 
-/// Words for a TLS alert inside a QUIC error code (RFC 9001, section 4.8).
+/// Describes the TLS alert in a QUIC error code (RFC 9001, section 4.8).
 fn alert(code: u64) -> Option<&'static str> {
     Some(match code.checked_sub(0x100)? {
         42 => "bad certificate",

@@ -1,7 +1,8 @@
-//! Files and directories as a tar archive, read and written beneath a directory handle.
+//! Reads and writes directory trees as tar archives, confined to a root directory handle.
 //!
-//! Whoever owns what is there may change it meanwhile, and may have written the archive. So a path is never looked up twice:
-//! the kernel resolves each beneath the handle (`openat2`), and through no link that an archive may have brought.
+//! The owner of the files is untrusted: they may change the files concurrently and may have crafted the archive. So no
+//! path is looked up twice. The kernel resolves each path beneath the handle (`openat2`), and never through a link that
+//! an archive may have created.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
@@ -14,14 +15,14 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Times
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
-/// Directories inside each other; each holds a descriptor.
+/// Maximum directory depth. Each level holds a file descriptor.
 const DEPTH_MAX: usize = 128;
-/// Files, directories and links of one archive.
+/// Maximum number of files, directories and links in one archive.
 pub const ENTRIES_MAX: u64 = 1_000_000;
-/// Files that claim to be empty (`/proc`) are read up to here.
+/// Maximum bytes to read from a file that reports a size of zero, such as those in `/proc`.
 const UNSIZED_MAX: u64 = 1 << 20;
 
-/// A directory outside of which nothing is reached: absolute paths and links begin at it too.
+/// A directory that confines all lookups, like a chroot. Absolute paths and links resolve relative to it.
 #[derive(Debug)]
 pub struct Root(OwnedFd);
 
@@ -30,26 +31,26 @@ impl Root {
         Ok(Root(rustix::fs::open(dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?))
     }
 
-    /// Links are followed, but not out of it, nor those by which a process names what it has open.
+    /// Opens `path`. Symlinks resolve inside the root, and magic links such as `/proc/self/fd/N` are rejected.
     fn find(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         again(|| rustix::fs::openat2(&self.0, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve))
     }
 
-    /// Bytes that the files beneath a directory take, of the first [`ENTRIES_MAX`].
+    /// Returns the disk usage in bytes beneath `dir`, counting at most [`ENTRIES_MAX`] entries.
     pub fn used(&self, dir: &Path) -> io::Result<u64> {
         let mut left = ENTRIES_MAX;
         Ok(used(&self.find(dir, OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut left))
     }
 
-    /// Gives each file and directory beneath it, at most [`ENTRIES_MAX`], open to be read, and whether it is a directory. What
-    /// goes meanwhile is passed over; the first error ends it.
+    /// Calls the visitor with a readable descriptor and an is-directory flag for each file and directory, up to
+    /// [`ENTRIES_MAX`]. Entries that disappear are skipped. The visitor's first error ends the walk.
     pub fn each(&self, mut see: impl FnMut(BorrowedFd<'_>, bool) -> io::Result<()>) -> io::Result<()> {
         let mut left = ENTRIES_MAX;
         each(&self.find(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut left, &mut see)
     }
 
-    /// A file, to be read. What is none is refused: a pipe might never answer.
+    /// Opens a regular file for reading. Other file types are rejected, because reading a pipe could block forever.
     pub fn file(&self, path: &Path) -> io::Result<File> {
         let file = File::from(self.find(path, OFlags::RDONLY | OFlags::NONBLOCK)?);
         if !file.metadata()?.is_file() {
@@ -58,16 +59,16 @@ impl Root {
         Ok(file)
     }
 
-    /// What stands in a directory, at most [`ENTRIES_MAX`], and what is known of each without opening it.
+    /// Lists up to [`ENTRIES_MAX`] entries of a directory with their metadata, without opening them.
     pub fn list(&self, dir: &Path) -> io::Result<impl Iterator<Item = (OsString, Metadata)> + use<>> {
         let dir = self.find(dir, OFlags::RDONLY | OFlags::DIRECTORY)?;
         let entries = std::fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?.take(ENTRIES_MAX as usize);
-        // What goes meanwhile is passed over.
+        // Skip entries that were deleted concurrently.
         Ok(entries.flatten().filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?))))
     }
 
-    /// Writes what is at `path` as an archive with one entry at its top, called like the last part of the path, or, where
-    /// that is none (`.`), like the directory it leads to.
+    /// Archives `path` under a single top-level entry named after its last component. If there is none (`.`), the name
+    /// of the resolved directory is used.
     pub fn pack(&self, path: &Path, out: impl Write) -> io::Result<()> {
         let found = self.find(path, OFlags::PATH)?;
         let real = || std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?.file_name().map(PathBuf::from);
@@ -81,7 +82,8 @@ impl Root {
         packer.tar.into_inner()?.flush()
     }
 
-    /// Unpacks an archive of [`Root::pack`]: into `path` if that is a directory, else as `path`. Gives how many entries.
+    /// Unpacks an archive from [`ConfinedDir::pack`] into `path` if that is a directory, or else under the name `path`.
+    /// Returns the number of entries.
     pub fn unpack(&self, path: &Path, archive: impl Read) -> io::Result<u64> {
         let (base, name) = match self.find(path, OFlags::RDONLY | OFlags::DIRECTORY) {
             Ok(dir) => (dir, None),
@@ -103,13 +105,13 @@ impl Root {
             let inner = renamed(&entry.path()?, name)?;
             put(&base, &inner, &mut entry).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", inner.display())))?;
         }
-        // It ends with padding that nobody needs; who sends it is let come to the end.
+        // Drain the trailing padding so that the sender can finish.
         io::copy(&mut archive.into_inner(), &mut io::sink())?;
         Ok(entries)
     }
 }
 
-/// Gives what is written to a closure in pieces; it says whether somebody still takes them.
+/// A writer that passes its data to a closure in chunks. The closure returns false once the receiver is gone.
 pub struct Sink<F> {
     pub piece_max: usize,
     pub give: F,
@@ -125,7 +127,7 @@ impl<F: FnMut(Vec<u8>) -> bool> Write for Sink<F> {
     }
 }
 
-/// Reads the pieces a closure gives: an empty one is the end, none at all a break.
+/// A reader that pulls chunks from a closure. An empty chunk marks the end, and `None` means the stream was truncated.
 pub struct Source<F> {
     take: F,
     piece: Vec<u8>,
@@ -156,7 +158,7 @@ fn bad(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Where something was renamed or mounted while the kernel looked, it asks to be asked again.
+/// Retries on `EAGAIN`, which `openat2` returns if a rename or mount raced with the lookup, and on `EINTR`.
 fn again<T>(mut ask: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     for _ in 0..16 {
         match ask() {
@@ -175,7 +177,7 @@ fn used(dir: &OwnedFd, depth: usize, left: &mut u64) -> u64 {
             break;
         }
         *left -= 1;
-        // What goes meanwhile takes nothing.
+        // An entry that was deleted concurrently counts as zero.
         let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else { continue };
         bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
         if kind(&stat) == FileType::Directory && depth < DEPTH_MAX {
@@ -235,7 +237,7 @@ impl<W: Write> Packer<W> {
     fn file(&mut self, file: OwnedFd, name: &Path) -> io::Result<()> {
         let stat = rustix::fs::fstat(&file)?;
         if kind(&stat) != FileType::RegularFile {
-            return Ok(()); // it was one a moment ago
+            return Ok(()); // replaced since it was listed
         }
         let mut file = File::from(file);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
@@ -246,7 +248,7 @@ impl<W: Write> Packer<W> {
             return self.tar.append_data(&mut header, name, &text[..]);
         }
         let mut header = self.header(&stat, EntryType::Regular, size)?;
-        // As long as was said, whatever becomes of the file meanwhile.
+        // Write exactly the size in the header, even if the file grows or shrinks.
         self.tar.append_data(&mut header, name, (&mut file).chain(io::repeat(0)).take(size))
     }
 
@@ -277,11 +279,11 @@ impl<W: Write> Packer<W> {
                         let mut header = self.header(&stat, EntryType::Symlink, 0)?;
                         self.tar.append_link(&mut header, &inner, OsStr::from_bytes(target.to_bytes()))
                     }
-                    _ => Ok(()), // sockets, pipes and devices are nothing to copy
+                    _ => Ok(()), // skip sockets, pipes and devices
                 }
             })();
             match packed {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {} // deleted meanwhile
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {} // deleted concurrently
                 Err(error) if error.get_ref().is_none() => {
                     return Err(io::Error::new(error.kind(), format!("{}: {error}", inner.display())));
                 }
@@ -292,7 +294,7 @@ impl<W: Write> Packer<W> {
     }
 }
 
-/// The path of an entry beneath the directory it goes to, its top called `name` if that is given.
+/// Returns an entry's path relative to the destination, with its first component replaced by `name` if given.
 fn renamed(path: &Path, name: Option<&OsStr>) -> io::Result<PathBuf> {
     let mut inner = PathBuf::new();
     for (n, part) in path.components().enumerate() {
@@ -306,16 +308,16 @@ fn renamed(path: &Path, name: Option<&OsStr>) -> io::Result<PathBuf> {
     Ok(inner)
 }
 
-/// Makes one entry beneath `base`.
+/// Extracts one entry beneath `base`.
 fn put(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
-    let Some(name) = inner.file_name() else { return Ok(()) }; // the directory itself
+    let Some(name) = inner.file_name() else { return Ok(()) }; // the base directory itself
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let open = |dir: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode| {
         again(|| rustix::fs::openat2(dir, path, flags | OFlags::CLOEXEC, mode, resolve))
     };
     let parent = inner.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let parent = open(base.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
-    // No special bits: what is copied becomes nobody else.
+    // Strip the setuid, setgid and sticky bits, so that a copied program cannot run as another user.
     let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);
     let kind = entry.header().entry_type();
     let made = match kind {
@@ -349,7 +351,7 @@ fn put(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl Read>) -> i
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: modified, tv_nsec: 0 },
     };
-    let _ = rustix::fs::futimens(&file, &times); // only its owner may
+    let _ = rustix::fs::futimens(&file, &times); // only the file's owner may set its times
     Ok(())
 }
 
@@ -419,7 +421,7 @@ mod tests {
             header.set_entry_type(kind);
             header.set_mode(0o644);
             header.set_size(data.len() as u64);
-            // By hand: the library refuses to write such names.
+            // Set the name directly, because the tar crate refuses to write such names.
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
             if let Some(target) = target {
                 header.set_link_name(target).unwrap();

@@ -1,4 +1,4 @@
-//! `GET /v1/analytics`: what one server's API was asked lately, and how it did.
+//! API types for `GET /v1/analytics`: recent request statistics of one server's API.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,35 @@ use utoipa::ToSchema;
 
 use crate::time::Timestamp;
 
-/// The last half hour to hour of one server.
+/// One server's request statistics for the last 30 to 60 minutes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Analytics {
-    /// The server that answers; each counts for itself.
+    /// The responding server. Each server keeps its own statistics.
     pub server: u64,
     pub since: Timestamp,
     pub requests: u64,
-    /// Answers that were errors, by kind: `malformed`, `denied`, `not_found`, `conflict`, `limited`, `unavailable`, `fault`.
+    /// Error responses by kind: `malformed`, `denied`, `not_found`, `conflict`, `limited`, `unavailable` or `fault`.
     pub errors: BTreeMap<String, u64>,
-    /// By route, those that took most time together first.
+    /// Statistics per route, ordered by total time spent, highest first.
     pub routes: Vec<RouteFigures>,
     /// The slowest requests, slowest first.
     pub slowest: Vec<SlowRequest>,
-    /// Who asked most, by credential; without one, by address.
+    /// The clients with the most requests, identified by credential, or by address if unauthenticated.
     pub clients: Vec<ClientFigures>,
-    /// WebSockets open.
+    /// The number of open WebSocket connections.
     pub streams: u64,
-    /// Whom this server does not ask at the moment, because they did not answer.
+    /// The circuit breakers that are not closed, for peers that failed to respond.
     pub breakers: Vec<BreakerView>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RouteFigures {
     pub method: String,
-    /// `/v1/workloads`; `console` for the console's files, `unmatched` for what is not there.
+    /// The route, such as `/v1/workloads`. `console` covers the console's files, and `unmatched` covers unknown paths.
     pub route: String,
     pub requests: u64,
     pub errors: BTreeMap<String, u64>,
-    /// Milliseconds to the answer's head, exact to an eighth.
+    /// Median time to the response headers, in milliseconds. Percentiles are accurate to one eighth.
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
@@ -49,7 +49,7 @@ pub struct SlowRequest {
     pub status: u16,
     pub ms: f64,
     pub client: String,
-    /// Finds it in the server's log.
+    /// Identifies the request in the server's log.
     pub request_id: String,
 }
 
@@ -63,8 +63,8 @@ pub struct ClientFigures {
 /// A circuit breaker that is not closed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BreakerView {
-    /// `leader/3`, `agent/ID`
+    /// The peer that the breaker guards, such as `leader/3` or `agent/ID`.
     pub of: String,
-    /// `open`: not asked; `half-open`: one request tries.
+    /// `open`: no requests are sent. `half-open`: one probe request is allowed.
     pub state: String,
 }

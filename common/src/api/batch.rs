@@ -1,33 +1,33 @@
-//! Several changes in one request.
+//! API types for making several changes in one request.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Most changes of one batch.
+/// Maximum number of changes in a batch.
 pub const BATCH_MAX: usize = 100;
 
-/// Changes that are made one after the other.
+/// A list of changes to apply in order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchRequest {
-    /// At least one, at most 100.
+    /// Between 1 and 100 changes.
     pub changes: Vec<BatchChange>,
-    /// After one that fails, the rest are not tried.
+    /// Skip the remaining changes after one fails.
     #[serde(default)]
     pub stop_at_error: bool,
 }
 
-/// One change, as it would be asked for alone.
+/// One change, in the form of a standalone request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchChange {
     pub method: BatchMethod,
-    /// `/v1/projects/shop/envs/prod/workloads/web:restart`
+    /// The request path, for example `/v1/projects/shop/envs/prod/workloads/web:restart`.
     pub path: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub body: Option<serde_json::Value>,
-    /// As the header `If-Match`.
+    /// The value of the `If-Match` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_match: Option<String>,
 }
@@ -41,7 +41,7 @@ pub enum BatchMethod {
     Delete,
 }
 
-/// What came of each change, in order. Those that were not tried are missing at the end.
+/// The result of each change, in order. Skipped changes have no result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BatchAnswer {
     pub results: Vec<BatchResult>,
@@ -50,7 +50,7 @@ pub struct BatchAnswer {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BatchResult {
     pub status: u16,
-    /// As the change's own answer would be, a problem too.
+    /// The body that a standalone request would return, which may be a problem document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub body: Option<serde_json::Value>,

@@ -1,4 +1,4 @@
-//! Projects and their environments, how two of these differ, and moving releases from one to another.
+//! API types for projects, environments, environment diffs and promotion of releases.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,14 @@ use crate::environment::EnvironmentRules;
 use crate::ids::{Name, WorkloadKey};
 use crate::time::Timestamp;
 
-/// What a team owns: environments with their workloads, secrets and volumes. It comes with its first environment and goes with its last.
+/// A project: the unit of ownership for environments and their workloads, secrets and volumes. It is created with its
+/// first environment and removed with its last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Project {
     pub name: Name,
-    /// Those you may see, by name; the figures are of these.
+    /// The environments visible to the caller, sorted by name. The counts cover only these.
     pub environments: Vec<Name>,
-    /// When the oldest of them was made.
+    /// When the oldest of these environments was created.
     pub created_at: Timestamp,
     pub workloads: u32,
     pub copies_wanted: u32,
@@ -30,14 +31,14 @@ pub struct Environment {
     pub name: Name,
     pub rules: EnvironmentRules,
     pub created_at: Timestamp,
-    /// State index of the last change of its rules.
+    /// State index of the last change to the rules.
     pub revision: u64,
-    /// What runs there, by name; at most 100.
+    /// The environment's workloads, sorted by name. At most 100 are listed.
     pub workloads: Vec<EnvironmentWorkload>,
-    /// How many there are.
+    /// The total number of workloads.
     pub workload_count: u32,
     pub secret_count: u32,
-    /// Why a deployment would not begin now: it is frozen. Protection is in the rules.
+    /// Set while a freeze blocks new deployments. See `rules` for protection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<ReasonView>,
 }
@@ -50,31 +51,32 @@ pub struct EnvironmentWorkload {
     pub copies_ready: u32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// The release of another environment that this one is.
+    /// The release in another environment that this one was promoted from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
-    /// A deployment that has not begun, and why.
+    /// The reason why a pending deployment has not started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<ReasonView>,
 }
 
-/// `PUT /v1/projects/{project}/envs/{env}`: the rules as they shall be, all of them.
+/// The body of `PUT /v1/projects/{project}/envs/{env}`. It replaces all of the environment's rules.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EnvironmentRequest {
     #[serde(flatten)]
     pub rules: EnvironmentRules,
-    /// Only if they were last changed at this state index; 0: only if there is no such environment yet.
+    /// Apply only if the rules were last changed at this state index. Use 0 to require that the environment does not
+    /// exist yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_revision: Option<u64>,
 }
 
-/// `GET /v1/projects/{project}/envs/{env}/diff`: how two environments differ.
+/// The differences between two environments, from `GET /v1/projects/{project}/envs/{env}/diff`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EnvironmentDiff {
     pub from: Name,
     pub to: Name,
     pub workloads: Vec<WorkloadDiff>,
-    /// Secrets that only one of them has, or that are at other versions. Values are never compared.
+    /// Secrets that exist in only one environment or have different versions. Values are never compared.
     pub secrets: Vec<SecretDiff>,
     /// Rules and quotas that differ.
     pub rules: Vec<SpecChange>,
@@ -88,7 +90,7 @@ pub struct WorkloadDiff {
     pub from: Option<ReleaseSide>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<ReleaseSide>,
-    /// Both came from the same text of a project file.
+    /// Whether both releases were deployed from identical project files.
     pub same_source: bool,
     pub changes: Vec<SpecChange>,
 }
@@ -99,7 +101,7 @@ pub struct ReleaseSide {
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
-    /// Versions of its secrets.
+    /// The versions of the release's secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
 }
@@ -107,40 +109,41 @@ pub struct ReleaseSide {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretDiff {
     pub name: String,
-    /// Newest version; unset: there is none.
+    /// The newest version in the `from` environment. Unset if the secret does not exist there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
 
-/// `POST /v1/projects/{project}/envs/{env}:promote`: brings releases of another environment here.
+/// The body of `POST /v1/projects/{project}/envs/{env}:promote`, which promotes releases from another environment to
+/// this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PromoteRequest {
-    /// The environment they run in now.
+    /// The environment to promote from.
     pub from: Name,
-    /// Empty: all that run there.
+    /// The workloads to promote. If empty, all workloads in the source environment are promoted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workloads: Vec<Name>,
-    /// Of one workload: a release that is still kept. Unset: the last that was deployed with success.
+    /// A retained release to promote, for a single workload. Defaults to the last successfully deployed release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
-    /// Only if it would do exactly what a dry run said: the `digest` of its plan.
+    /// Promote only if the plan still matches this `digest` from a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_plan: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PromoteAnswer {
-    /// Which release of each workload was taken.
+    /// The release that was promoted for each workload.
     pub releases: BTreeMap<Name, ReleaseOrigin>,
     pub deployments: Vec<Deployment>,
-    /// Workloads that already were so.
+    /// Workloads that were already up to date.
     pub unchanged: Vec<WorkloadKey>,
-    /// Odd but allowed.
+    /// Warnings that did not prevent the promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Of a dry run: what it would do.
+    /// The plan, for a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanAnswer>,
     pub index: u64,

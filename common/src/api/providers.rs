@@ -1,4 +1,4 @@
-//! Logging in with another program than this one, and from a machine without a browser.
+//! API types for single sign-on (OpenID Connect), device login and the issuer of workload identity tokens.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::people::UserName;
 use crate::secret::SecretValue;
 use crate::time::Timestamp;
 
-/// How one may log in here, beside name and password.
+/// The available login methods, in addition to user name and password.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LoginOptions {
     pub providers: Vec<LoginOption>,
@@ -19,25 +19,25 @@ pub struct LoginOptions {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LoginOption {
     pub name: Name,
-    /// What people call it.
+    /// The provider's display name.
     pub label: String,
 }
 
-/// A log-in with an identity provider has begun: send the browser there. It comes back to `/login`, whose page gives `code` and
-/// `state` to `POST /v1/sessions`.
+/// A started single sign-on login. Redirect the browser to `url`. The provider sends it back to `/login`, which passes
+/// `code` and `state` to `POST /v1/sessions`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LoginBegun {
     pub url: String,
 }
 
-/// An identity provider that speaks OpenID Connect.
+/// An OpenID Connect identity provider.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct IdentityProvider {
     pub name: Name,
     pub label: String,
     pub issuer: String,
     pub client_id: String,
-    /// Whether a secret is stored. Nobody reads it.
+    /// Whether a client secret is stored. The secret cannot be read back.
     pub client_secret: bool,
     pub scopes: Vec<String>,
     pub name_claim: String,
@@ -45,7 +45,8 @@ pub struct IdentityProvider {
     pub require: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_pem: Option<String>,
-    /// Whom programs act as that come with a token of its; unset: it is for people.
+    /// The user that programs act as when they present this provider's tokens. Unset if the provider is for interactive
+    /// login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acts_as: Option<UserName>,
     pub changed_at: Timestamp,
@@ -54,65 +55,67 @@ pub struct IdentityProvider {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityProviderRequest {
-    /// What people call it; its name unless given.
+    /// The display name. Defaults to the provider's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// `https://login.example.com/realms/staff`, as the provider writes it.
+    /// The issuer URL, exactly as the provider spells it, for example `https://login.example.com/realms/staff`.
     pub issuer: String,
-    /// What the provider calls this cluster.
+    /// This cluster's client ID at the provider.
     pub client_id: String,
-    /// Unset: the one there is stays, as long as the issuer is the same; or none is needed.
+    /// If unset, any stored secret is kept as long as the issuer is unchanged. Some providers need no secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = Password)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub client_secret: Option<SecretValue>,
-    /// Asked for beside `openid`; `profile` and `email` unless given.
+    /// Scopes to request in addition to `openid`. Defaults to `profile` and `email`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
-    /// The claim that becomes a user's name here; `preferred_username` unless given.
+    /// The claim to use as the user name. Defaults to `preferred_username`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_claim: Option<String>,
-    /// The claim with their groups, which can have roles; `groups` unless given.
+    /// The claim that lists the user's groups, which can be bound to roles. Defaults to `groups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_claim: Option<String>,
-    /// Only those are let in of whom all of these are said: `{"hd": "example.com"}`.
+    /// Claims that a token must all have, for example `{"hd": "example.com"}`.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
-    /// Certificates of the CA that vouches for the provider; those the host trusts unless given.
+    /// CA certificates for verifying the provider, in PEM. Defaults to the host's trust store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_pem: Option<String>,
-    /// It lets programs in, not people: whoever comes with a token of its that was made for `client_id` and says all that `require`
-    /// asks for gets a session of this user, for an hour.
+    /// Use this provider for programs instead of interactive login. A token that was issued for `client_id` and
+    /// satisfies `require` is exchanged for a one-hour session as this user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acts_as: Option<UserName>,
 }
 
-/// Let a program in as yourself.
+/// A request to approve a device login, which logs a program in as the caller.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeviceLogin {
-    /// What the program shows: the first 16 bytes of the SHA-256 of its secret, in hex.
+    /// The code that the program displays: the first 16 bytes of the SHA-256 of its secret, in hex.
     #[schema(pattern = "^[0-9a-f]{32}$")]
     pub code: String,
 }
 
-/// A program was let in. It has five minutes to come for its session, with `device_secret` to `POST /v1/tokens`.
+/// An approved device login. The program has five minutes to claim its session by sending `device_secret` to `POST
+/// /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DeviceAdmitted {
     pub user: UserName,
 }
 
-/// Who signs the tokens of workloads.
+/// The issuer of workload identity tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct IdentityIssuer {
-    /// Their claim `iss`.
+    /// The value of the tokens' `iss` claim.
     pub issuer: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityIssuerRequest {
-    /// `https://optimus.example.com`. Unset: `optimus:` and the cluster's id, which only those can check who are given the keys.
+    /// The issuer URL, for example `https://optimus.example.com`. Defaults to `optimus:` followed by the cluster ID, in
+    /// which case verifiers must be given the keys directly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
 }

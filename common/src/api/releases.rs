@@ -1,4 +1,4 @@
-//! The releases kept of a workload: what each asked for, as it was written.
+//! API types for a workload's release history.
 
 use std::collections::BTreeMap;
 
@@ -10,30 +10,30 @@ use crate::ids::WorkloadKey;
 use crate::spec::WorkloadSpec;
 use crate::time::Timestamp;
 
-/// A numbered version of a workload. It never changes; the newest 20 are kept, and those in use.
+/// An immutable, numbered version of a workload. The newest 20 releases are retained, plus any that are in use.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Release {
     #[serde(flatten)]
     pub key: WorkloadKey,
     pub number: u64,
     pub created_at: Timestamp,
-    /// The one that is wanted now.
+    /// Whether this is the workload's desired release.
     pub current: bool,
-    /// Its copies that have not ended.
+    /// The number of this release's replicas that have not terminated.
     pub copies: u32,
     pub spec: WorkloadSpec,
-    /// The versions of its secrets, by name.
+    /// The versions of the release's secrets, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
-    /// The release of another environment that it is.
+    /// The release in another environment that this one was promoted from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
-    /// The project file it was deployed from, with its comments. Not in lists.
+    /// The project file that the release was deployed from, including comments. Omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// Fields of the workload that are no longer as its project file says, `from` the file: it was scaled, its limits were set, or its
-    /// spec was changed by itself. The next deploy of the file takes that back. Only of the current release, not in lists; unset: it has
-    /// no file, or none that can still be read.
+    /// Fields that differ from the project file because the workload was scaled, its limits were changed or its spec
+    /// was edited directly. `from` is the file's value, and the next deploy of the file restores it. Set only for the
+    /// current release, and omitted in lists. Unset if there is no file or it cannot be parsed any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drift: Option<Vec<SpecChange>>,
 }

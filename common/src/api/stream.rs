@@ -1,6 +1,7 @@
-//! `GET /v1/stream`: one WebSocket, many channels. `docs/reference/stream.md` tells it as a whole.
+//! Messages of `GET /v1/stream`, which multiplexes channels over one WebSocket. See `docs/reference/stream.md` for the
+//! protocol.
 //!
-//! A subscription is named by its channel and nothing else, so that what a server sends is encoded once for all readers.
+//! A subscription is identified only by its channel, so the server can encode each message once for all subscribers.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -9,24 +10,25 @@ use super::v1::{Problem, WorkloadPhase};
 use crate::ids::WorkloadKey;
 use crate::time::{Span, Timestamp};
 
-/// The subprotocol both sides must name.
+/// The WebSocket subprotocol that both sides must specify.
 pub const PROTOCOL: &str = "optimus.v1+json";
 
-/// Log indexes of one history are closer together than this; a restore skips at least as many (ADR 0009).
+/// The number of log indexes in an epoch. A cluster restore skips at least this many (ADR 0009).
 const EPOCH: u64 = 1_000_000_000;
 
-/// Which history a log index is of. Another one begins when a cluster is restored, and maybe once in some years besides.
+/// Returns the epoch of a log index. A new epoch begins when the cluster is restored, and otherwise perhaps once in
+/// several years.
 pub fn epoch_of(index: u64) -> u64 {
     index / EPOCH
 }
 
-/// What a client sends.
+/// A message from the client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum FromClient {
-    /// The first message. A subscriber of that name has its place in `events` kept by the cluster.
+    /// The first message. If `subscriber` is set, the cluster stores that subscriber's position in `events`.
     Hello {
-        /// Program and version, for the server's log.
+        /// The client's name and version, for the server's log.
         #[serde(default)]
         client: Option<String>,
         #[serde(default)]
@@ -36,17 +38,17 @@ pub enum FromClient {
         channel: String,
         #[serde(default)]
         since: Since,
-        /// `logs/…`: only the last so many lines of each copy.
+        /// For `logs/…` channels: start with only this many recent lines per replica.
         #[serde(default)]
         tail: Option<u32>,
-        /// Tell what changed at most so often in a second, each time all of it at once.
+        /// Maximum updates per second. Changes in between are coalesced.
         #[serde(default)]
         max_hz: Option<f64>,
     },
     Unsub {
         channel: String,
     },
-    /// All events up to `seq` have been dealt with; a named subscriber goes on after them.
+    /// Acknowledges all events up to `seq`. A named subscriber resumes after them.
     Ack {
         seq: u64,
     },
@@ -56,23 +58,23 @@ pub enum FromClient {
     },
 }
 
-/// Where a subscription begins.
+/// The starting point of a subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Since {
-    /// With everything there is, then what changes.
+    /// Start with a full snapshot, followed by changes.
     #[default]
     Snapshot,
-    /// With what changes from now on.
+    /// Send only future changes.
     Now,
-    /// After what was acknowledged under the name given in `hello`.
+    /// Resume after the last event acknowledged by the subscriber named in `hello`.
     Acked,
-    /// After what the client has: the newest `seq` it saw, on whichever server.
+    /// Resume after the newest `seq` that the client received from any server.
     #[serde(untagged)]
     After { epoch: u64, seq: u64 },
 }
 
-/// What a server sends. `seq` is an index of the replicated log, so it means the same on every server.
+/// A message from the server. `seq` is an index in the replicated log, so it has the same meaning on every server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum FromServer<T = serde_json::Value> {
@@ -84,13 +86,13 @@ pub enum FromServer<T = serde_json::Value> {
         limits: StreamLimits,
         server_time: Timestamp,
     },
-    /// How a subscription begins; `seq` is where.
+    /// Confirms a subscription, with its starting `seq` and mode.
     Subscribed {
         channel: String,
         seq: u64,
         mode: Mode,
     },
-    /// A part of everything there is. The last one has `more` unset.
+    /// One part of a snapshot. `more` is unset in the last part.
     Snap {
         channel: String,
         seq: u64,
@@ -98,17 +100,17 @@ pub enum FromServer<T = serde_json::Value> {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         more: bool,
     },
-    /// What changed up to `seq`, each key once, as it is now.
+    /// The changes up to `seq`. Each key appears once, with its current value.
     Ev {
         channel: String,
         seq: u64,
         items: Vec<Item<T>>,
     },
-    /// Every subscription has all there was up to `seq`.
+    /// Every subscription is up to date as of `seq`.
     Bookmark {
         seq: u64,
     },
-    /// Changes between `from` and `to` are lost to this client; what follows is a snapshot, or the oldest event still kept.
+    /// The client missed the changes between `from` and `to`. A snapshot or the oldest retained event follows.
     Gap {
         channel: String,
         from: u64,
@@ -123,14 +125,14 @@ pub enum FromServer<T = serde_json::Value> {
     Pong {
         t: u64,
     },
-    /// The server ends the connection; come again, here or elsewhere, after `retry_ms`.
+    /// The server is closing the connection. Reconnect to any server after `retry_ms`.
     Bye {
         reason: ByeReason,
         retry_ms: u64,
     },
 }
 
-/// Something of a channel. Without `data` it is gone.
+/// A keyed item in a channel. An item without `data` was deleted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Item<T = serde_json::Value> {
     pub key: String,
@@ -145,48 +147,48 @@ fn none<T>() -> Option<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Everything follows, then what changes.
+    /// A full snapshot follows, then live changes.
     Snapshot,
-    /// What changed since follows, then what changes.
+    /// The missed changes follow, then live changes.
     Replayed,
-    /// What changes follows.
+    /// Only live changes follow.
     Live,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapReason {
-    /// It is longer ago than is kept.
+    /// The requested position is older than the retained history.
     Expired,
     /// The client read too slowly.
     SlowConsumer,
-    /// The cluster was restored: what the client saw last may never have happened.
+    /// The cluster was restored, so the client's latest state may have been rolled back.
     EpochChanged,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ByeReason {
-    /// The server stops.
+    /// The server is shutting down.
     Stopping,
     SlowConsumer,
-    /// Nothing was heard of the client for two heartbeats.
+    /// The client sent nothing for two heartbeat intervals.
     Silent,
-    /// Its credential is no longer valid.
+    /// The client's credential is no longer valid.
     Unauthenticated,
-    /// It does not keep to the protocol.
+    /// The client violated the protocol.
     Protocol,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamLimits {
-    /// Subscriptions of one connection.
+    /// Maximum subscriptions per connection.
     pub subscriptions: u32,
-    /// Bytes of one message to the server.
+    /// Maximum size of a client message, in bytes.
     pub message: u32,
 }
 
-/// A workload in the channel `services`: its state in a few words. `service/…` has all of it.
+/// A workload's summary in the `services` channel. The `service/…` channels have the full details.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WorkloadRow {
     #[serde(flatten)]
@@ -197,18 +199,19 @@ pub struct WorkloadRow {
     pub release: u64,
     pub revision: u64,
     pub updated_at: Timestamp,
-    /// Why it is not ready, in a few words.
+    /// A short reason why the workload is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// `POST /v1/stream-tickets`: opens one stream for a client that cannot send its credential with it.
+/// A ticket from `POST /v1/stream-tickets`. It opens one stream for a client that cannot send its credential with the
+/// WebSocket request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StreamTicket {
-    /// For `GET /v1/stream?ticket=`, at this server, once.
+    /// The value for `GET /v1/stream?ticket=`. It is single-use and valid only on this server.
     pub ticket: String,
     pub expires_at: Timestamp,
-    /// How long it is good for.
+    /// How long the ticket is valid.
     pub expires_in: Span,
 }
 

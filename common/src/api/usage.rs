@@ -1,4 +1,4 @@
-//! What hosts and copies used, over time.
+//! API types for the resource usage of nodes and replicas.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -8,16 +8,16 @@ use crate::metric::{Metric, Unit};
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
-/// Series over one range of time. Values of one node or copy have three significant digits.
+/// Metric series over one time range. Values for a single node or replica have three significant digits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct MetricHistory {
     /// Start of the first point.
     pub from: Timestamp,
     /// End of the last point.
     pub to: Timestamp,
-    /// Time of one point.
+    /// The duration that each point covers.
     pub step: Span,
-    /// In the order asked for.
+    /// The series, in the requested order.
     pub series: Vec<MetricSeries>,
 }
 
@@ -25,58 +25,58 @@ pub struct MetricHistory {
 pub struct MetricSeries {
     pub metric: Metric,
     pub unit: Unit,
-    /// A value a step; null where nothing was measured.
+    /// The mean of each step, or null if there was no sample.
     pub mean: Vec<Option<u64>>,
     /// The largest sample of each step.
     pub max: Vec<Option<u64>>,
 }
 
-/// What the copies of a workload used together in the last half hour: enough for a line beside its name.
+/// The combined usage of a workload's replicas over the last 30 minutes, for a sparkline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WorkloadUsage {
     /// Time between two values.
     pub step: Span,
-    /// Thousandths of a core, the newest last; null where nothing was measured.
+    /// CPU usage in millicores, oldest first. Null if there was no sample.
     pub cpu: Vec<Option<u64>>,
-    /// Bytes that cannot be taken back without harm.
+    /// Non-reclaimable memory, in bytes.
     pub memory: Vec<Option<u64>>,
 }
 
-/// What hosts, or copies, use now: those that use most.
+/// The nodes or replicas with the highest current usage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UsageList {
     pub items: Vec<UsageRow>,
-    /// How many there are, of which `items` are the first.
+    /// The total number of nodes or replicas. `items` lists the top ones.
     pub total: u64,
-    /// What all of them use together.
+    /// The combined CPU usage of all of them.
     pub cpu: Millicores,
     pub memory: Bytes,
-    /// Names of hosts whose figures are missing: they do not answer, or their server does not. At most 100.
+    /// Names of nodes whose metrics are missing because they or their server did not respond. At most 100 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// State index the names were read at.
+    /// The state index at which the names were read.
     pub index: u64,
 }
 
-/// One host, or one copy.
+/// The current usage of one node or replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UsageRow {
     pub node: NodeId,
     pub node_name: String,
-    /// Unset: the host itself.
+    /// Unset if the row is for the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocation: Option<UsageCopy>,
-    /// How old the figures are.
+    /// The age of the sample.
     pub age: Span,
-    /// Since the figures before; unset for the first ones.
+    /// CPU usage since the previous sample. Unset for the first sample.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
-    /// Of the host, or the copy's limit.
+    /// The node's CPU capacity, or the replica's limit.
     pub cpu_limit: Millicores,
-    /// Memory that cannot be taken back without harm.
+    /// Non-reclaimable memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
-    /// Of the host, or the copy's limit.
+    /// The node's memory capacity, or the replica's limit.
     pub memory_limit: Bytes,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pids: Option<u64>,
@@ -85,7 +85,7 @@ pub struct UsageRow {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UsageCopy {
     pub id: AllocId,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub name: String,
     #[serde(flatten)]
     pub key: WorkloadKey,

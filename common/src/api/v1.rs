@@ -1,7 +1,7 @@
-//! `/v1`: what the API takes and gives. Additive only.
+//! Request and response types of the `/v1` API. Changes must be additive.
 //!
-//! Times are RFC 3339, spans `"30s"`, sizes integer bytes, cpu in cores. Lists are pages. Errors are
-//! [`Problem`] (RFC 9457) with a code of [`crate::reason::CODES`].
+//! Timestamps are RFC 3339, durations are strings such as `"30s"`, sizes are integer bytes, and CPU is in cores. Lists
+//! are paginated. Errors are [`Problem`] documents (RFC 9457) with a code from [`crate::reason::CODES`].
 
 mod artifacts;
 mod backups;
@@ -46,47 +46,47 @@ use crate::units::{Bytes, Millicores};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Page<T> {
     pub items: Vec<T>,
-    /// Give it as `page_token` for the next page; unset on the last.
+    /// Pass this as `page_token` to get the next page. Unset on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_token: Option<String>,
-    /// State index the page was read at.
+    /// The state index at which the page was read.
     pub index: u64,
-    /// How many items all pages hold together, about. Not a part of the page's ETag.
+    /// The approximate number of items across all pages. It does not affect the page's ETag.
     #[serde(default)]
     pub total_size_estimate: u64,
 }
 
-/// Default and largest page.
+/// Default and maximum page size.
 pub const PAGE_DEFAULT: usize = 50;
 pub const PAGE_MAX: usize = 1000;
 
 /// An error, as `application/problem+json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// URI of the kind of problem: `https://optimus.dev/errors/OPT-1104`, or one that is a standard.
+    /// A URI that identifies the problem type, such as `https://optimus.dev/errors/OPT-1104` or a standard one.
     #[serde(rename = "type")]
     pub kind: String,
     pub title: String,
     pub status: u16,
     pub detail: String,
-    /// Stable code; `optimus explain CODE`.
+    /// A stable error code. Run `optimus explain CODE` for details.
     pub code: String,
     pub request_id: String,
-    /// The path that was asked for.
+    /// The request path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// Of the `traceparent` it came with.
+    /// The trace ID from the request's `traceparent` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// Where the code is explained.
+    /// A link to the documentation of the error code.
     #[serde(default)]
     pub docs_url: String,
-    /// The quotas that were used up, as `RateLimit-Policy` names them.
+    /// The rate limits that were exceeded, by their names in `RateLimit-Policy`.
     #[serde(default, rename = "violated-policies", skip_serializing_if = "Vec::is_empty")]
     pub violated_policies: Vec<String>,
-    /// Several faults of one body.
+    /// The individual validation errors in the request body.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<FieldError>,
     pub retryable: bool,
@@ -99,12 +99,12 @@ pub struct FieldError {
     pub message: String,
 }
 
-/// A reason for people and programs.
+/// A reason, in both human-readable and structured form.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ReasonView {
-    /// `OPT-2302`
+    /// A stable code, for example `OPT-2302`.
     pub code: String,
-    /// `out of memory`
+    /// A short title, for example `out of memory`.
     pub title: String,
     pub message: String,
     pub hint: String,
@@ -113,7 +113,7 @@ pub struct ReasonView {
 
 impl From<&Reason> for ReasonView {
     fn from(reason: &Reason) -> Self {
-        // A crash loop or a missed deadline is named by what it stands on: that is what can be mended.
+        // Use the root cause of a crash loop or missed deadline, because that is what the user can fix.
         let code = reason.root().code();
         ReasonView {
             code: code.code.into(),
@@ -125,18 +125,18 @@ impl From<&Reason> for ReasonView {
     }
 }
 
-/// `GET /v1/version` (no credential needed).
+/// The response of `GET /v1/version`, which needs no authentication.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Version {
     pub version: String,
     pub api: Vec<String>,
-    /// The oldest command line that works with it.
+    /// The oldest CLI version that works with this server.
     #[serde(default)]
     pub min_client: String,
     pub cluster: Option<ClusterId>,
 }
 
-/// `GET /v1/status`: the fleet in one answer.
+/// A summary of the cluster, from `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
     pub cluster: ClusterId,
@@ -149,55 +149,57 @@ pub struct ClusterStatus {
     pub workloads: u32,
     pub copies_wanted: u32,
     pub copies_ready: u32,
-    /// One sentence: `all 3 copies of 1 workload are ready`.
+    /// A one-sentence summary, for example `all 3 copies of 1 workload are ready`.
     pub summary: String,
 }
 
-/// `POST /v1/deploy`: sets the workloads of the file to what it says and starts a deployment for each that changed.
+/// The body of `POST /v1/deploy`, which applies a project file and starts a deployment for each changed workload.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DeployRequest {
     #[serde(flatten)]
     pub spec: ProjectSpec,
-    /// The text it came from, kept with the release for people to read again. At most 256 KiB.
+    /// The text of the project file, stored with the release for reference. At most 256 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// Only if no workload of the file changed after this state index (`revision`).
+    /// Deploy only if none of the file's workloads changed after this state index (`revision`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_revision: Option<u64>,
-    /// Only if it would do exactly what a plan said: the plan's `digest`.
+    /// Deploy only if the plan still matches this plan `digest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_plan: Option<String>,
-    /// What the file says nothing of, by workload: the defaults of the environment take the place of what `spec` says.
+    /// The fields that the file omits, by workload. For these, the environment's defaults override the values in
+    /// `spec`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unsaid: BTreeMap<Name, Unsaid>,
 }
 
-/// `POST /v1/project-files:read`: the text of a project file, without the files beside it or with them.
+/// The body of `POST /v1/project-files:read`: a project file to parse, optionally with its directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReadFileRequest {
-    /// At most 256 KiB. Empty, with `files`: as `optimus init` would write it for them.
+    /// The text of the project file, at most 256 KiB. If it is empty and `files` is set, it is generated as by `optimus
+    /// init`.
     #[serde(default)]
     pub source: String,
-    /// Of a file that names none.
+    /// The project to use if the file does not name one.
     pub project: Name,
     pub environment: Name,
-    /// The folder it stands in, uploaded with `PUT /v1/artifacts/{digest}`: a bundle of at most 64 MiB.
+    /// The project directory, as a bundle of at most 64 MiB uploaded with `PUT /v1/artifacts/{digest}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<crate::artifact::Digest>,
 }
 
-/// What a project file asks for, ready to be planned and deployed.
+/// A parsed project file, ready to plan or deploy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ReadFileAnswer {
     pub request: DeployRequest,
-    /// Odd but allowed.
+    /// Warnings that do not prevent deploying the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The text that was read, of a folder.
+    /// The project file text that was used, if a directory was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// What the folder was taken for, as it holds no project file: `Python with Flask`.
+    /// The detected project type if the directory has no project file, for example `Python with Flask`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub found: Option<String>,
 }
@@ -205,36 +207,36 @@ pub struct ReadFileAnswer {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DeployAnswer {
     pub deployments: Vec<Deployment>,
-    /// Workloads that already were as the file says.
+    /// Workloads that already matched the file.
     pub unchanged: Vec<WorkloadKey>,
-    /// What is different of the others since the release before.
+    /// The changes from the previous release, for each changed workload.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<Name, Vec<SpecChange>>,
     pub index: u64,
 }
 
-/// What a workload is doing, in one word.
+/// The overall status of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WorkloadPhase {
-    /// All wanted copies are ready.
+    /// All desired replicas are ready.
     Ready,
-    /// A deployment is under way.
+    /// A deployment is in progress.
     Deploying,
-    /// Some or all copies are not ready, and no deployment is under way.
+    /// Some or all replicas are not ready, and no deployment is in progress.
     Degraded,
-    /// Stopped on request.
+    /// The workload was stopped by a user.
     Stopped,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Workload {
-    /// Of this workload alone: one that takes its name after it was removed has another.
+    /// The unique ID. A workload that is removed and recreated with the same name gets a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<WorkloadId>,
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// Release that should run.
+    /// The desired release.
     pub release: u64,
     pub phase: WorkloadPhase,
     pub copies_wanted: u32,
@@ -245,29 +247,29 @@ pub struct Workload {
     pub updated_at: Timestamp,
     /// State index of the last change.
     pub revision: u64,
-    /// Shared with the release it is of: a page shows a hundred of them.
+    /// The spec of the desired release.
     #[schema(value_type = WorkloadSpec)]
     pub spec: Arc<WorkloadSpec>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
-    /// Why it is not ready.
+    /// The reason why the workload is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
-    /// `http://address:port` of ready copies (first port).
+    /// The URL (`http://address:port`) of each ready replica's first port.
     pub endpoints: Vec<String>,
-    /// What its copies used; only in lists whose `fields` name it.
+    /// The replicas' resource usage. Included only in lists that request it with `fields`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<WorkloadUsage>)]
     pub usage: Option<Arc<WorkloadUsage>>,
 }
 
-/// One copy.
+/// An allocation: one replica of a workload, as tracked by the scheduler.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Allocation {
     pub id: AllocId,
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub name: String,
     pub index: u32,
     pub release: u64,
@@ -275,11 +277,11 @@ pub struct Allocation {
     pub node: Option<NodeId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// Whether it should run.
+    /// Whether the replica should be running.
     pub desired_run: bool,
     pub phase: Phase,
     pub ready: bool,
-    /// Its node answers; false: what is shown is what was last seen.
+    /// Whether the node is reachable. If false, this is the last known state.
     pub current: bool,
     pub restarts: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -299,29 +301,29 @@ pub struct Allocation {
     pub unenforced: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_lines: Vec<String>,
-    /// The limits in force, as its agent says.
+    /// The limits in effect, as reported by the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,
-    /// Devices it has for itself.
+    /// The devices assigned exclusively to the replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<AllocationDevice>,
-    /// Volumes of its node that it uses.
+    /// The volumes that the replica uses on its node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
 }
 
-/// `GET /v1/.../allocations/{name}:explain`: why a copy is as it is.
+/// An explanation of a replica's state, from `GET /v1/.../allocations/{name}:explain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
-    /// One sentence.
+    /// A one-sentence summary.
     pub summary: String,
     pub allocation: Option<Allocation>,
     pub workload: Workload,
-    /// What was looked at, in order, each a sentence.
+    /// The facts that were considered, in order, one sentence each.
     pub evidence: Vec<String>,
-    /// Last events of the copy, newest last.
+    /// The replica's recent events, oldest first.
     pub events: Vec<Event>,
-    /// The next thing to do, unless all is well.
+    /// A suggested next step. Unset if the replica is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
@@ -353,62 +355,64 @@ pub struct Node {
     pub joined_at: Timestamp,
     pub last_seen: Timestamp,
     pub certificate_expires_at: Timestamp,
-    /// How far the node's clock is ahead of the servers', in milliseconds (negative: behind). Only when it is off by more than 1 s.
+    /// How far the node's clock is ahead of the servers', in milliseconds (negative if behind). Set only if the skew
+    /// exceeds 1 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_skew_ms: Option<i64>,
-    /// What is wrong with it, as its agent says: a disk that is nearly full, memory everything waits for, a clock that jumped.
+    /// Problems reported by the agent, such as a nearly full disk, memory pressure or a clock jump.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<NodeCondition>,
-    /// Those of operators over those of its agent.
+    /// The node's labels. Labels set by operators override those from the agent.
     pub labels: BTreeMap<String, String>,
     pub pool: String,
-    /// It takes no new copies.
+    /// Whether the node is cordoned, so that no new replicas are placed on it.
     pub cordoned: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainView>,
-    /// Size of the disk of its agent's data, what of it copies reserve, and what is free of it now.
+    /// The size of the disk that holds the agent's data. `disk_reserved` is the amount reserved by replicas, and
+    /// `disk_free` is the current free space.
     #[serde(default)]
     pub disk: Bytes,
     #[serde(default)]
     pub disk_reserved: Bytes,
     #[serde(default)]
     pub disk_free: Bytes,
-    /// What is kept for the host itself: copies get the rest.
+    /// Resources reserved for the host itself. The rest is available to replicas.
     #[serde(default)]
     pub host_reserve: NodeReserve,
-    /// What its agent found out, for rules of placement.
+    /// Attributes detected by the agent, for use in placement constraints.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
-    /// At most 1000.
+    /// The node's devices. At most 1000 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<NodeDevice>,
-    /// Volumes that live on it, `shop/prod/data`, at most 100.
+    /// The volumes on the node, such as `shop/prod/data`. At most 100 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
 }
 
-/// Something that happened. `index` and `n` order and name it.
+/// A cluster event. Events are identified and ordered by `index` and `n`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     pub index: u64,
     pub n: u32,
     pub at: Timestamp,
-    /// `deployment_started`, `copy_ready`, `copy_exited`, `node_joined`, ...
+    /// The event kind, such as `deployment_started`, `copy_ready`, `copy_exited` or `node_joined`.
     pub kind: String,
-    /// What it is about: `shop/prod/web`, `node/host-1`, ...
+    /// The object that the event is about, such as `shop/prod/web` or `node/host-1`.
     pub subject: String,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
 }
 
-/// `POST .../workloads/{name}:scale`
+/// The body of `POST .../workloads/{name}:scale`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ScaleRequest {
-    /// How many copies. Unset: as many as now.
+    /// The number of replicas. If unset, the number is unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
-    /// Cores of each copy, changed as it runs; likewise the other limits.
+    /// The CPU limit per replica, in cores. Like the other limits, it is applied without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -417,79 +421,82 @@ pub struct ScaleRequest {
     pub memory_limit: Option<Bytes>,
 }
 
-/// Answer to scale, restart, stop and remove.
+/// The response to a scale, restart, stop or remove request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ActionAnswer {
     pub index: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
-    /// False: it was so already.
+    /// False if the workload was already in the requested state.
     pub changed: bool,
 }
 
-/// `GET /v1/cluster/digest`: what the asked server's own state amounts to. Servers at one index have one digest.
+/// A digest of the responding server's local state, from `GET /v1/cluster/digest`. Servers at the same index have the
+/// same digest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StateDigest {
-    /// Raft id of the server that answers.
+    /// The Raft ID of the responding server.
     pub server: u64,
-    /// Log index its state has reached.
+    /// The last log index applied to the server's state.
     pub index: u64,
     /// BLAKE3 of the whole state, in hex.
     pub digest: String,
 }
 
-/// `GET /v1/cluster`: the servers of the control plane.
+/// The control plane's servers, from `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterView {
     pub cluster: ClusterId,
-    /// Raft id of the leader; none while no server leads. Then the servers are shown as the one that answers sees them.
+    /// The Raft ID of the leader, or null if there is none. Without a leader, `servers` shows the responding server's
+    /// view.
     pub leader: Option<u64>,
     pub term: u64,
-    /// Last entry of the leader's log, or of the server's that answers.
+    /// The last log index of the leader, or of the responding server if there is no leader.
     pub last_log: u64,
-    /// Version of the commands every server understands.
+    /// The cluster version: the command format that all servers support.
     pub version: u32,
     pub servers: Vec<ServerView>,
-    /// Number of the CA that signs; the first one is 0.
+    /// The number of the signing CA, starting at 0.
     #[serde(default)]
     pub ca: u32,
-    /// Certificates of the CAs trusted at the moment, the one that signs first, for HTTPS clients.
+    /// The currently trusted CA certificates in PEM, for HTTPS clients. The signing CA comes first.
     #[serde(default)]
     pub ca_pem: String,
-    /// The replacement of the CA that is under way.
+    /// The CA rotation in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<CaRotation>,
-    /// What a person should know, in sentences.
+    /// Human-readable warnings for operators.
     pub warnings: Vec<String>,
 }
 
-/// A replacement of the CA that is under way.
+/// A CA rotation in progress.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CaRotation {
-    /// Number of the CA that is replaced.
+    /// The number of the old CA.
     pub from: u32,
-    /// Number of the new one.
+    /// The number of the new CA.
     pub to: u32,
     pub phase: CaPhase,
     pub started_at: Timestamp,
     pub phase_since: Timestamp,
-    /// How long the phase has lasted while the cluster had a leader.
+    /// How long the current phase has lasted, counting only time with a leader.
     pub waited: Span,
-    /// What is left until an announcement is given up, or the old CA is dropped without those who are away.
+    /// The time left until the announce phase is aborted, or until the old CA is dropped without waiting for offline
+    /// nodes.
     pub left: Span,
-    /// How long both are trusted at most once the new one signs.
+    /// The maximum time that both CAs are trusted after the new one starts signing.
     pub overlap: Span,
-    /// Whom the phase waits for, in sentences.
+    /// Human-readable descriptions of what the phase is waiting for.
     pub waits_for: Vec<String>,
-    /// All of this in one sentence.
+    /// A one-sentence summary of the rotation.
     pub text: String,
 }
 
-/// How far a replacement of the CA is.
+/// The phase of a CA rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CaPhase {
-    /// The new CA is made known; the old one signs. It can be taken back.
+    /// The new CA is being distributed, and the old one still signs. The rotation can be aborted.
     Announce,
     /// The new CA signs; the old one is still trusted.
     Sign,
@@ -500,126 +507,127 @@ pub enum CaPhase {
 pub struct ServerView {
     pub id: u64,
     pub name: String,
-    /// `host:port` (UDP) for peers and agents.
+    /// The UDP address (`host:port`) for other servers and agents.
     pub address: String,
-    /// `host:port` of its API.
+    /// The API address (`host:port`).
     pub api: String,
     pub version: String,
-    /// Highest cluster version it understands.
+    /// The highest cluster version that the server supports.
     pub level: u32,
     pub role: ServerRole,
-    /// Whether the leader hears it.
+    /// Whether the leader can reach the server.
     pub alive: bool,
-    /// Milliseconds since the leader heard it; unset: never since it leads.
+    /// Milliseconds since the leader last heard from the server. Unset if it has not since becoming leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
-    /// Entries it is behind the leader; unset: not known.
+    /// The number of log entries by which the server lags the leader. Unset if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
     pub joined_at: Timestamp,
-    /// How far its clock is ahead of the leader's, in milliseconds (negative: behind). Only when it is off by more than 1 s.
+    /// How far the server's clock is ahead of the leader's, in milliseconds (negative if behind). Set only if the skew
+    /// exceeds 1 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_skew_ms: Option<i64>,
 }
 
-/// The part a server plays.
+/// A server's role in the Raft cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ServerRole {
     Leader,
     Voter,
-    /// Receives the log and has no vote yet.
+    /// Replicates the log but does not vote yet.
     Learner,
-    /// Admitted, and not reached yet.
+    /// Admitted to the cluster but not yet contacted.
     Joining,
     Leaving,
 }
 
-/// `POST /v1/cluster:transfer-leader`
+/// The body of `POST /v1/cluster:transfer-leader`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TransferRequest {
-    /// Raft id of the server that shall lead; unset: the one that has most of the log.
+    /// The Raft ID of the new leader. Defaults to the server with the most complete log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TransferAnswer {
-    /// Raft id of the server that leads now.
+    /// The Raft ID of the current leader.
     pub leader: u64,
 }
 
-/// `POST /v1/cluster:rotate-ca`
+/// The body of `POST /v1/cluster:rotate-ca`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateCaRequest {
-    /// True: the phase that the rotation under way is in waits for no node any longer.
+    /// Stop waiting for nodes in the current phase of the rotation in progress.
     #[serde(default)]
     pub force: bool,
-    /// True: the rotation under way is given up. Possible until the new CA signs.
+    /// Abort the rotation in progress. This is possible until the new CA starts signing.
     #[serde(default)]
     pub abort: bool,
-    /// For a new one: how long both CAs are trusted at most, `1m` to `90d`; 7 days if unset.
+    /// For a new rotation, the maximum time to trust both CAs, from `1m` to `90d`. Defaults to 7 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Span>,
 }
 
-/// `POST /v1/join-tokens`
+/// The body of `POST /v1/join-tokens`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenRequest {
-    /// Default 1 h, at most 30 days.
+    /// How long the token is valid. Defaults to 1 hour, and can be at most 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Span>,
-    /// What its holder may become: `agent` (default) or `server`, which is handed the cluster's root key.
+    /// The role to join as: `agent` (default) or `server`. A joining server receives the cluster's root key.
     #[serde(default, skip_serializing_if = "Role::is_agent")]
     pub role: Role,
-    /// How many may use it; default 1.
+    /// How many times the token can be used. Defaults to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<u32>,
 }
 
-/// `POST /v1/cluster/snapshot`: to whom the export is encrypted. Exactly one of the two.
+/// The body of `POST /v1/cluster/snapshot`, which selects how to encrypt the export. Set exactly one of the fields.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SnapshotRequest {
-    /// age recipients, `age1...`; at most 32.
+    /// Up to 32 age recipients (`age1...`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
-    /// At least 12 bytes.
+    /// A passphrase of at least 12 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passphrase: Option<String>,
 }
 
 impl std::fmt::Debug for SnapshotRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // A passphrase is not for logs.
+        // Keep the passphrase out of logs.
         f.debug_struct("SnapshotRequest").field("recipients", &self.recipients).finish_non_exhaustive()
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenAnswer {
-    /// The copy-paste string; shown once.
+    /// The join token. It is returned only once.
     pub token: String,
     pub id: String,
     pub expires_at: Timestamp,
     pub uses: u32,
 }
 
-/// A join token that still lets somebody in. Its text is kept nowhere.
+/// A join token that is still valid. The token itself is not stored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LiveJoinToken {
     pub id: TokenId,
-    /// What its holder may become.
+    /// The role that the token's holder can join as.
     pub role: Role,
     pub uses_left: u32,
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
 }
 
-/// A code that opens one session of a browser.
+/// A one-time code that opens a browser session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LoginCodeAnswer {
-    /// For the page, behind `#code=` of the console's address; shown once.
+    /// Append this to the console URL after `#code=`. It is returned only once.
     pub code: String,
     pub expires_at: Timestamp,
 }
@@ -627,28 +635,28 @@ pub struct LoginCodeAnswer {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
-    /// Either the code of a link,
+    /// The code from a login link, or the authorization code from an identity provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// or a user's name
+    /// The user name, for password login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// and password.
+    /// The password, for password login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = Password)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub password: Option<SecretValue>,
-    /// Of an identity provider that sends the browser back: then `code` is its, too,
+    /// The `state` from an identity provider's redirect. If set, `code` is that provider's authorization code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// and this is who says so, if it does.
+    /// The `iss` from an identity provider's redirect, if present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iss: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SessionAnswer {
-    /// When the session ends by itself.
+    /// When the session expires.
     pub expires_at: Timestamp,
 }
 
@@ -656,9 +664,9 @@ pub struct SessionAnswer {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LogRecord {
     pub at: Timestamp,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub copy: String,
-    /// `stdout` or `stderr`
+    /// Either `stdout` or `stderr`.
     pub stream: String,
     pub text: String,
 }

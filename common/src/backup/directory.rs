@@ -1,32 +1,33 @@
-//! Directories of hosts in backups, beside volumes. At the top of a snapshot each is one name: `/srv/uploads` is `@srv@uploads`.
+//! Naming of host directories in backups. Each directory is one top-level entry of a snapshot, next to the volumes:
+//! `/srv/uploads` becomes `@srv@uploads`.
 
 use crate::ids::Name;
 
-/// Most of one backup.
+/// Maximum number of directories in one backup.
 pub const DIRECTORIES_MAX: usize = 16;
-/// Longest path. Its name in a snapshot is that of a file, with room for more at its end.
+/// Maximum path length. The encoded path must fit in a file name, with space for a suffix.
 pub const PATH_MAX: usize = 200;
-/// As much of a path as goes into the name of a volume.
+/// Maximum number of path characters used in a volume name.
 const VOLUME_MAX: usize = 40;
 
-/// Says what is wrong with a path, if something is.
+/// Validates a directory path. The error is a message for the user.
 pub fn check(path: &str) -> Result<(), String> {
     let parts = || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(|part| !matches!(part, "" | "." | "..")));
     let good = path.len() <= PATH_MAX && parts() && !path.chars().any(|c| c == '@' || c.is_control());
     good.then_some(()).ok_or_else(|| format!("write a whole path of at most {PATH_MAX} bytes, such as /srv/uploads, without `..` and `@`"))
 }
 
-/// What it is called at the top of a snapshot.
+/// Returns the top-level snapshot entry name for a directory.
 pub fn name_of(path: &str) -> String {
     path.replace('/', "@")
 }
 
-/// The directory that a name at the top of a snapshot means. None: it is a volume.
+/// Returns the directory path for a top-level snapshot entry, or `None` if the entry is a volume.
 pub fn path_of(name: &str) -> Option<String> {
     name.starts_with('@').then(|| name.replace('@', "/"))
 }
 
-/// What it is called as a volume, which it becomes where it is restored beside.
+/// Returns the volume name for a directory that is restored into a new volume.
 pub fn volume_of(path: &str) -> Name {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let text: String = path.chars().map(plain).collect();
@@ -60,7 +61,7 @@ mod tests {
         let long = volume_of(&format!("/srv/{}/end", "long-".repeat(20)));
         assert!(long.as_str().ends_with("long-end") || long.as_str().ends_with("long--end"), "{long}");
         assert!(long.as_str().len() <= VOLUME_MAX);
-        // With what is added to it, it is a name as well.
+        // The name must still be valid with the restore suffix.
         assert!(Name::new(format!("{long}-restored-1234567890")).is_ok());
     }
 }

@@ -1,23 +1,25 @@
-//! Where backups go: `to` and `copies_to` of a policy. Everywhere else a place is the line of text that the user wrote.
+//! Parses backup destinations: the `to` and `copies_to` values of a policy. All other code stores a destination as the
+//! text that the user wrote.
 //!
 //! ```text
-//! /mnt/backup                                   a directory of the workload's node
+//! /mnt/backup                                   a directory on the workload's node
 //! node:backup-1                                 another node
 //! s3://bucket/prefix?endpoint=URL&region=NAME&credentials=NAME
 //! ```
 
 use std::fmt;
 
-/// Longest place.
+/// Maximum length of a destination, in bytes.
 pub const PLACE_MAX: usize = 1024;
-/// Secrets of the environment that open a bucket begin so, unless `credentials` says otherwise: AWS's own names.
+/// Default prefix of the secrets that hold a bucket's credentials. It yields the standard AWS variable names.
 const CREDENTIALS: &str = "AWS";
 const REGION: &str = "us-east-1";
 
+/// A parsed backup destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
     Directory(String),
-    /// By its name.
+    /// Another node, by name.
     Node(String),
     S3(Bucket),
 }
@@ -25,9 +27,9 @@ pub enum Place {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
     pub name: String,
-    /// Without slashes around it; may be empty.
+    /// The key prefix, without leading or trailing slashes. May be empty.
     pub prefix: String,
-    /// Unset: AWS's own for the region.
+    /// If unset, the AWS endpoint for the region is used.
     pub endpoint: Option<String>,
     pub region: String,
     credentials: String,
@@ -38,14 +40,14 @@ impl Bucket {
         self.endpoint.clone().unwrap_or_else(|| format!("https://s3.{}.amazonaws.com", self.region))
     }
 
-    /// Names of the secrets with the id of the key, and the key.
+    /// Returns the names of the secrets that hold the access key ID and the secret access key.
     pub fn secrets(&self) -> (String, String) {
         (format!("{}_ACCESS_KEY_ID", self.credentials), format!("{}_SECRET_ACCESS_KEY", self.credentials))
     }
 }
 
 impl Place {
-    /// Understands a place, or says what is wrong with it.
+    /// Parses a destination. The error is a message for the user.
     pub fn read(text: &str) -> Result<Place, String> {
         if text.len() > PLACE_MAX || text.chars().any(char::is_control) {
             return Err(format!("a place for backups is a line of at most {PLACE_MAX} bytes"));
@@ -63,7 +65,8 @@ impl Place {
         Err("write a whole path without `..`, s3://BUCKET/PREFIX or node:NAME".into())
     }
 
-    /// Whether a repository is on the disks of the node that has the data; unset is beside the volumes.
+    /// Returns whether the destination is on the same node as the data. `None` means the default directory next to the
+    /// volumes.
     pub fn is_local(to: Option<&str>) -> bool {
         to.is_none_or(|to| matches!(Place::read(to), Ok(Place::Directory(_))))
     }
@@ -105,7 +108,7 @@ fn read_bucket(text: &str) -> Result<Bucket, String> {
 }
 
 impl fmt::Display for Place {
-    /// Short, for people: without a bucket's options.
+    /// Formats the short form for display, without a bucket's options.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Place::Directory(path) => f.write_str(path),

@@ -1,11 +1,11 @@
-//! A disk in memory that forgets what was not synced.
+//! An in-memory disk that loses unsynced writes in a simulated crash.
 //!
-//! It keeps two images, what a reader sees now and what would be left after a power cut, and between them the list of
-//! writes that no sync has covered. [`MemDisk::crash`] decides how much of that list survives. It is deterministic: the
-//! same calls and the same seed give the same bytes, and it never asks the operating system for anything.
+//! It keeps two images, the visible one and the durable one, and the list of unsynced writes between them.
+//! [`MemDisk::crash`] decides how much of that list survives. The disk is deterministic: the same calls and seed give
+//! the same bytes, and it makes no system calls.
 //!
-//! Every mutation is also kept in a journal on request ([`MemDisk::recording`]), so that a test can run a script once
-//! and then visit the disk as it was after each single write ([`MemDisk::redo`]).
+//! [`MemDisk::recording`] also journals every mutation. A test can run a script once and then inspect the disk as it
+//! was after each write, using [`MemDisk::redo`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,21 +13,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Disk, DiskFile, check_name};
 
-/// Unit in which an unfinished write reaches the platter.
+/// The granularity of torn writes.
 const SECTOR: usize = 512;
 
-/// One mutation, as kept in the journal. Files are told apart by a number, because a name may move.
+/// A journalled mutation. Files are identified by number, because they can be renamed.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// A new empty file under a name.
+    /// An empty file was created.
     Create { name: String, file: u64 },
-    /// A name taken away.
+    /// A file was unlinked.
     Remove { name: String },
-    /// A name moved.
+    /// A file was renamed.
     Rename { from: String, to: String },
-    /// Bytes at an offset.
+    /// Bytes were written at an offset.
     Write { file: u64, offset: u64, data: Arc<[u8]> },
-    /// A new length.
+    /// A file was resized.
     SetLen { file: u64, len: u64 },
     /// `sync_data` of one file.
     SyncData { file: u64 },
@@ -35,17 +35,17 @@ pub enum Change {
     SyncDir,
 }
 
-/// What a power cut leaves of the writes that were not synced.
+/// The unsynced writes that survive a simulated crash.
 #[derive(Clone, Copy, Debug)]
 pub enum Crash {
-    /// Nothing.
+    /// None survive.
     LoseAll,
-    /// Everything: a killed process, whose writes sit in the page cache.
+    /// All survive, as when a process is killed and its writes remain in the page cache.
     KeepAll,
-    /// The first `keep` in order; when `tear` is set, also the first half of the next one.
+    /// The first `keep` writes survive. With `tear`, the first half of the next one does too.
     Prefix { keep: usize, tear: bool },
-    /// Any subset, chosen by the seed, each write possibly cut at a sector: what a disk with a volatile cache may do.
-    /// Names still change in order, as a journalling file system does.
+    /// A subset chosen by the seed survives, with writes possibly torn at a sector boundary, as on a disk with a
+    /// volatile cache. Directory changes stay in order, as in a journalling file system.
     Scattered { seed: u64 },
 }
 
@@ -93,7 +93,7 @@ struct State {
     pending: Vec<Change>,
     journal: Option<Vec<Change>>,
     next_file: u64,
-    /// Handles opened before a crash must not write into the disk of the next life.
+    /// Incremented at each crash, to invalidate handles that were opened before it.
     life: u64,
     changes: u64,
     syncs: u64,
@@ -105,11 +105,11 @@ struct State {
 
 impl State {
     fn used(&self) -> u64 {
-        // A file without a name gives its space back, as if its last handle were closed at once.
+        // An unlinked file frees its space immediately, as if its last handle were closed.
         self.now.names.values().filter_map(|file| self.now.files.get(file)).map(|f| f.len() as u64).sum()
     }
 
-    /// Counts a mutation and, when the power went off at this one, refuses it and all that follow.
+    /// Counts a mutation. Fails if the power is cut at or before this mutation.
     fn tick(&mut self) -> io::Result<()> {
         if self.off || self.power_off_at.is_some_and(|at| self.changes >= at) {
             self.off = true;
@@ -124,7 +124,7 @@ impl State {
             journal.push(change.clone());
         }
         if let Change::Create { file, .. } = &change {
-            self.next_file = self.next_file.max(file + 1); // also when the change comes from another disk's journal
+            self.next_file = self.next_file.max(file + 1); // the change may come from another disk's journal
         }
         match &change {
             Change::SyncData { file } => self.settle_file(*file),
@@ -137,7 +137,7 @@ impl State {
     }
 
     fn settle(&mut self, covered: impl Fn(&Change) -> bool) {
-        // In place: what is written to a file that is never synced stays, and may be much.
+        // Filter in place, because a file that is never synced can accumulate many pending writes.
         for change in self.pending.extract_if(.., |change| covered(change)) {
             self.durable.apply(&change);
         }
@@ -148,7 +148,8 @@ impl State {
         let covered: Vec<Change> = self.pending.extract_if(.., of_file).collect();
         let written: usize = covered.iter().map(|c| if let Change::Write { data, .. } = c { data.len() } else { 0 }).sum();
         match self.now.files.get(&file).filter(|content| written >= content.len()) {
-            // Written from end to end, as a snapshot is: it is durable as readers see it, and need not be written once more.
+            // The whole file was written, as with a snapshot. Share the visible content instead of replaying the
+            // writes.
             Some(content) => {
                 self.durable.files.insert(file, content.clone());
             }
@@ -157,7 +158,8 @@ impl State {
     }
 }
 
-/// A simulated disk. Cloning gives another handle on the same disk; [`MemDisk::fork`] gives a copy.
+/// A simulated disk. Cloning returns another handle to the same disk, and [`MemDisk::fork`] returns an independent
+/// copy.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
@@ -185,12 +187,12 @@ impl MemDisk {
         self.lock().journal.clone().unwrap_or_default()
     }
 
-    /// Number of changes (writes, syncs, names) since the disk was made.
+    /// Returns the number of mutations (writes, syncs and directory changes) since the disk was created.
     pub fn changes(&self) -> u64 {
         self.lock().changes
     }
 
-    /// Repeats one change of another disk's journal.
+    /// Replays one change from another disk's journal.
     pub fn redo(&self, change: &Change) {
         self.lock().change(change.clone());
     }
@@ -208,13 +210,13 @@ impl MemDisk {
         Self { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Number of writes that no sync has covered yet.
+    /// Returns the number of unsynced changes.
     pub fn pending(&self) -> usize {
         self.lock().pending.len()
     }
 
-    /// Cuts the power and restores it: handles opened before are dead, faults and a full disk are forgotten, and of
-    /// the writes that were not synced only what `how` says is left.
+    /// Simulates a power cycle. Open handles become invalid, injected faults and the capacity limit are cleared, and
+    /// `how` selects the unsynced writes that survive.
     pub fn crash(&self, how: Crash) {
         let mut s = self.lock();
         let pending = std::mem::take(&mut s.pending);
@@ -236,28 +238,28 @@ impl MemDisk {
         (s.off, s.fail_sync, s.power_off_at, s.capacity) = (false, None, None, None);
     }
 
-    /// Cuts the power when `changes` more changes have been made: the next one and all that follow fail, until
-    /// [`MemDisk::crash`].
+    /// Cuts the power after `changes` more mutations. All later ones fail until [`MemDisk::crash`] is called.
     pub fn power_off_after(&self, changes: u64) {
         let mut s = self.lock();
         s.power_off_at = Some(s.changes + changes);
     }
 
-    /// Lets the `nth` sync from now (1 is the next) fail. What it should have covered stays pending.
+    /// Makes the `nth` sync from now fail, where 1 is the next. Its writes stay pending.
     pub fn fail_sync(&self, nth: u64) {
         let mut s = self.lock();
         s.fail_sync = Some(s.syncs + nth);
     }
 
-    /// Refuses writes that would take all files together above `bytes`; `None` lifts the limit.
+    /// Rejects writes that would take the total size above `bytes`. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
 
-    /// Inverts the bits of `mask` in one byte of a file, as decay does: at once, in what readers see and in what is durable.
+    /// Simulates bit rot by flipping the bits of `mask` in one byte of a file, in both the visible and the durable
+    /// image.
     ///
     /// # Errors
-    /// `NotFound` when there is no such file, `InvalidInput` when it is shorter.
+    /// Returns `NotFound` if the file does not exist, and `InvalidInput` if it is too short.
     pub fn corrupt(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
         let mut s = self.lock();
         let file = *s.now.names.get(name).ok_or_else(|| not_found(name))?;
@@ -297,7 +299,7 @@ fn scatter(durable: &mut Image, pending: &[Change], seed: u64) {
     }
 }
 
-/// A small generator (SplitMix64), so that a crash is chosen by its seed and by nothing else.
+/// SplitMix64, a small generator that makes a crash depend only on its seed.
 fn splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mut z = *state;

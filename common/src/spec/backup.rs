@@ -1,4 +1,4 @@
-//! How the data of a workload is backed up.
+//! A workload's backup policy: its types, parsing and validation.
 
 use std::path::Path;
 
@@ -19,71 +19,71 @@ use crate::ids::Name;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
-/// Most backups that a workload keeps by any one rule.
+/// Maximum count in any one retention rule.
 pub const KEEP_MAX: u32 = 1000;
-/// Most paths in a backup that a policy says something of.
+/// Maximum number of paths in `tolerate` or `exclude`.
 const PATHS_MAX: usize = 100;
-/// Most further places for backups.
+/// Maximum number of additional backup destinations.
 pub const COPIES_MAX: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupPolicy {
-    /// When. Unset: on request.
+    /// The backup schedule. If unset, backups run only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// Nothing begins by itself outside of this part of the day. What was due waits for it.
+    /// The time of day during which automatic operations may start. Operations that fall due outside it wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<Window>,
-    /// Which volumes of the workload; empty: all of them.
+    /// The volumes to back up. If empty, all of the workload's volumes are backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
-    /// Directories of its node, by their whole paths, as far as the operator of the node lets its project have them.
+    /// Absolute paths of host directories to back up. The node's operator must allow them for the project.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
-    /// Paths in a backup, such as `/data/cache`, below which files that cannot be read may be missing. Elsewhere one is enough for
-    /// there to be no backup.
+    /// Paths in the backup, such as `/data/cache`, under which unreadable files may be skipped. An unreadable file
+    /// anywhere else fails the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerate: Vec<String>,
-    /// Paths in a backup that are left out; of a directory all that is in it, so that it is there and empty.
+    /// Paths in the backup to exclude. An excluded directory is stored empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
     pub keep: KeepBackups,
     pub consistency: Consistency,
-    /// Run in a copy before; if it fails, so does the backup.
+    /// A command to run in a replica before the backup. If it fails, the backup fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre: Option<Run>,
-    /// Run in a copy after, whatever came of it.
+    /// A command to run in a replica after the backup, even if the backup failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub post: Option<Run>,
-    /// Directory of the node for the repository, as of another disk; `node:NAME`, another node; or `s3://BUCKET/PREFIX`.
-    /// Unset: beside the volumes.
+    /// The destination: a directory on the node (for example on another disk), `node:NAME` for another node, or
+    /// `s3://BUCKET/PREFIX`. Defaults to a directory next to the volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Further places, written like `to`: each backup is copied there after it was made.
+    /// Additional destinations, in the same format as `to`. Each backup is copied to them after it completes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies_to: Vec<String>,
-    /// The log of changes of this database is kept as well, for restores to any moment.
+    /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<Continuous>,
-    /// Instead of volumes: what this command prints in a copy.
+    /// Back up the output of this command, run in a replica, instead of volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dump: Option<Run>,
-    /// Takes back what `dump` printed, from its standard input.
+    /// The command that restores the output of `dump`, which it reads from stdin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Run>,
-    /// Backups are restored on trial.
+    /// Periodic restore drills, which verify that backups can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
-    /// The newest backup shall never be older.
+    /// The recovery point objective: the maximum age of the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo: Option<Span>,
-    /// A restore shall take no longer.
+    /// The recovery time objective: the maximum duration of a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rto: Option<Span>,
-    /// Bytes a second that are sent over a network at most.
+    /// The maximum upload rate, in bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<Bytes>,
-    /// What the work on backups may take of the node at most; restores take what there is.
+    /// The CPU limit for backup operations on the node. Restores are not limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
     #[serde(default, skip_serializing_if = "Io::is_unlimited")]
@@ -91,31 +91,33 @@ pub struct BackupPolicy {
 }
 
 impl BackupPolicy {
-    /// What of it a running copy depends on: how its agent keeps the log of its databases. Unset: nothing.
+    /// Returns the part of the policy that needs a restart to change, which is the WAL archiving setup. Returns `None`
+    /// without WAL archiving.
     pub(super) fn lasting(&self) -> Option<BackupPolicy> {
         let (continuous, to, volumes) = (self.continuous, self.to.clone(), self.volumes.clone());
         continuous.is_some().then(|| BackupPolicy { continuous, to, volumes, ..BackupPolicy::default() })
     }
 }
 
-/// Whose log of changes it is.
+/// The kind of database whose WAL is archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Continuous {
-    /// Which hands it over itself.
+    /// PostgreSQL, which hands its WAL to the agent itself.
     Postgres,
-    /// Whose logs the agent reads, wherever in the volumes databases are.
+    /// SQLite. The agent finds the databases in the volumes and reads their WAL.
     Sqlite,
 }
 
-/// How it is proved that backups can be restored.
+/// The settings for restore drills, which verify that backups can be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Drill {
     pub every: Span,
-    /// Looks at what was restored, as a copy of the workload without its ports. Unset: it is enough that all is there.
+    /// A command that verifies the restored data. It runs like a replica of the workload, without its ports. If unset,
+    /// a complete restore counts as success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Run>,
-    /// Longest time of the check.
+    /// The timeout for the check.
     pub within: Span,
 }
 
@@ -125,32 +127,34 @@ impl Default for Drill {
     }
 }
 
-/// What is read of data that is in use.
+/// The consistency of a backup of data that is in use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = BackupConsistency)]
 pub enum Consistency {
-    /// All of one moment: the workload stands still while the last changes are read.
+    /// A point-in-time snapshot. The workload is frozen while the final changes are read.
     #[default]
     Frozen,
-    /// The same, with the workload stopped for all of it and started again: for databases that write into mapped files.
+    /// A point-in-time snapshot, with the workload stopped during the whole backup and then restarted. Use this for
+    /// databases that write to memory-mapped files.
     Stopped,
-    /// Each file as it is when its turn comes.
+    /// No consistency across files. Each file is read while the workload runs.
     Live,
 }
 
-/// How many backups stay: one that any of the numbers asks for.
+/// The retention policy. A backup is kept if any rule selects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeepBackups {
-    /// The newest.
+    /// Keep this many of the newest backups.
     pub last: u32,
-    /// The last one of each of so many hours, days, weeks, months and years that have one.
+    /// Keep the last backup of each of this many hours that have one. `daily`, `weekly`, `monthly` and `yearly` work
+    /// the same way.
     pub hourly: u32,
     pub daily: u32,
     pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
-    /// All that are not older.
+    /// Keep all backups that are no older than this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within: Option<Span>,
 }
@@ -161,7 +165,7 @@ impl Default for KeepBackups {
     }
 }
 
-/// Year and month of an instant, in UTC.
+/// Returns the year and month of a timestamp, in UTC.
 pub fn month_of(at: Timestamp) -> (i16, i8) {
     let civil = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
     let civil = civil.to_zoned(jiff::tz::TimeZone::UTC);
@@ -170,15 +174,15 @@ pub fn month_of(at: Timestamp) -> (i16, i8) {
 
 const KEEP: [&str; 7] = ["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"];
 const DRILL: [&str; 3] = ["every", "check", "within"];
-/// Shortest time between two drills, and the longest one of anything here.
+/// Minimum drill interval or RPO, and the maximum of the policy's durations.
 const EVERY_MIN: Span = Span::secs(60);
 const SPAN_MAX: Span = Span::secs(366 * 24 * 3600);
-/// Slower than this a backup never ends.
+/// Minimum upload rate. Below this, a backup would never finish.
 const RATE_MIN: Bytes = Bytes(100 << 10);
-/// Longest time for which all backups stay.
+/// Maximum value of `keep.within`.
 const KEEP_WITHIN_MAX: Span = Span::secs(10 * 366 * 24 * 3600);
 const CONSISTENCY: [&str; 3] = ["frozen", "stopped", "live"];
-/// Of what is missed one backup is as good as all of them.
+/// `run_all` is not offered, because one backup makes up for any number of missed ones.
 const MISSED: [&str; 2] = ["skip", "run_once"];
 
 impl Reader<'_> {

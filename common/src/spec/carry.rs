@@ -1,8 +1,9 @@
-//! The spec of a release as it is in another environment: the same but for what the project file says differently there.
+//! Computes the spec of a release that is promoted to another environment. Only the fields that the project file sets
+//! differently there change.
 //!
-//! The file is read twice, for the environment the release runs in and for the other one. A field in which both readings agree is
-//! taken from the release itself, with what it was given beside the file; one in which they differ is that of the overlay.
-//! Limits are always those of the file, as they may have been changed while it ran.
+//! The file is parsed twice, for the source and the target environment. A field that is the same in both comes from the
+//! release itself, including values that were set outside the file. A field that differs comes from the target's
+//! overlay. Limits always come from the file, because they may have been changed at runtime.
 
 use std::path::Path;
 
@@ -12,10 +13,11 @@ use crate::build::IMAGE_OF_BUILD;
 use crate::environment::Unsaid;
 use crate::ids::{Name, WorkloadKey};
 
-/// Stands for the directory of the project file, which is not known here: what begins so was written as a relative path.
+/// A placeholder for the project file's directory, which is unknown here. A path with this prefix was relative in the
+/// file.
 pub(super) const BASE: &str = "/.project-file";
 
-/// A release as it is elsewhere.
+/// A release's spec, adapted to another environment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Carried {
     pub spec: WorkloadSpec,
@@ -23,10 +25,11 @@ pub struct Carried {
     pub warnings: Vec<String>,
 }
 
-/// What `release`, which runs as `key`, is in the environment `to`. `source`: the text of its project file, if it has one.
+/// Adapts `release`, which runs as `key`, to the environment `to`. `source` is the text of its project file, if it has
+/// one.
 ///
 /// # Errors
-/// When this build cannot read the file any more.
+/// Fails if this build cannot parse the file, or if the target needs a template that the release does not contain.
 pub fn carry_over(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>, to: &Name) -> Result<Carried, SpecErrors> {
     let as_it_is = || Carried { spec: release.clone(), unsaid: Unsaid::default(), warnings: vec![] };
     let Some(source) = source else { return Ok(as_it_is()) };
@@ -36,7 +39,7 @@ pub fn carry_over(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str
     };
     let (mut here, mut there) = (read(&key.environment)?, read(to)?);
     let of = |parsed: &mut Parsed| parsed.spec.workloads.remove(&key.workload);
-    // Deployed under another name than the file's: nothing there speaks of it.
+    // The workload was deployed under a name that is not in the file, so no overlay applies.
     let (Some(old), Some(new)) = (of(&mut here), of(&mut there)) else { return Ok(as_it_is()) };
     let unsaid = there.unsaid.get(&key.workload).copied().unwrap_or_default();
     let mut spec = merged(release, old, new);
@@ -47,12 +50,12 @@ pub fn carry_over(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str
     Ok(Carried { spec, unsaid, warnings: there.warnings })
 }
 
-/// A field of the release, unless the overlays differ in it.
+/// Returns the release's value, unless the two environments' values differ.
 fn either<T: PartialEq + Clone>(release: &T, old: &T, new: T) -> T {
     if *old == new { release.clone() } else { new }
 }
 
-/// The driver likewise. The file cannot say which image was built.
+/// Merges the driver like any other field, but keeps the built image, which the file cannot name.
 fn driver(release: &Driver, old: &Driver, new: Driver) -> Driver {
     let mut driver = either(release, old, new);
     if let (Driver::Container(container), Driver::Container(built)) = (&mut driver, release)
@@ -64,7 +67,7 @@ fn driver(release: &Driver, old: &Driver, new: Driver) -> Driver {
 }
 
 fn merged(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> WorkloadSpec {
-    // Named one by one, so that a new field has to be thought of.
+    // Destructure exhaustively, so that adding a field forces a decision here.
     let (dir, artifact) = directory(release, old.dir.as_deref(), new.dir);
     let WorkloadSpec {
         kind,
@@ -120,13 +123,13 @@ fn merged(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> Workl
         runs: either(&release.runs, &old.runs, runs),
         inside: either(&release.inside, &old.inside, inside),
         backup: either(&release.backup, &old.backup, backup),
-        // It was built once.
+        // A promoted release is never rebuilt.
         build: release.build.clone(),
     }
 }
 
-/// Templates that stand in files of their own were read when the release was deployed. One that only the other environment
-/// uses was not.
+/// Fills in external templates from the release, which read them at deploy time. Returns an error for each template
+/// that only the target environment uses.
 fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecError> {
     let mut missing = Vec::new();
     for (name, file) in spec.inside.files.iter_mut().filter(|(_, file)| file.is_unread()) {
@@ -142,7 +145,8 @@ fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecEr
     missing
 }
 
-/// Where it runs, and from which artifact: always the same one, unless the overlay names a directory of the node.
+/// Returns the working directory and artifact. The artifact is unchanged unless the overlay names an absolute directory
+/// on the node.
 pub(super) fn directory(release: &WorkloadSpec, old: Option<&str>, new: Option<String>) -> (Option<String>, Option<Digest>) {
     let as_it_is = || (release.dir.clone(), release.artifact);
     if old == new.as_deref() {
@@ -153,7 +157,7 @@ pub(super) fn directory(release: &WorkloadSpec, old: Option<&str>, new: Option<S
     if release.artifact.is_some() {
         return (Some(path.display().to_string()).filter(|path| !path.is_empty()), release.artifact);
     }
-    // Beside the directory it has: that less what the file says of it is where the file stood.
+    // Recover the project file's directory by removing the file's relative `dir` from the release's directory.
     let depth = old.and_then(below).map_or(0, |old| old.components().count());
     match release.dir.as_deref().and_then(|dir| Path::new(dir).ancestors().nth(depth)) {
         Some(base) => (Some(base.join(path).components().collect::<std::path::PathBuf>().display().to_string()), None),
@@ -190,7 +194,7 @@ mod tests {
     #[test]
     fn a_release_takes_on_the_overlay_of_where_it_goes_and_keeps_the_rest() {
         let mut release = deployed(SOURCE);
-        // Set beside the file, and changed as it ran.
+        // Values that were set outside the file or changed at runtime.
         release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
         (release.copies, release.resources.cpu) = (Some(2), Millicores(4000));
         let Carried { spec, unsaid, warnings } = carry_over(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
@@ -203,7 +207,7 @@ mod tests {
     #[test]
     fn all_secrets_of_one_environment_are_asked_for_in_the_next_beside_its_own() {
         let source = SOURCE.replace("[\"URL\"]", "\"all\"");
-        // As the server has filled it in.
+        // The server has expanded "all" into a list.
         let release = WorkloadSpec { secrets: vec!["URL".into()], ..deployed(&source) };
         let carried = |source: &str| carry_over(&release, &key(), Some(source), &name("prod")).unwrap();
         let Carried { spec, unsaid, .. } = carried(&source);
@@ -220,7 +224,7 @@ mod tests {
             let source = SOURCE.replace("copies = 5", overlay);
             let carried = carry_over(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
             assert_eq!(carried.spec.dir.as_deref(), Some(wanted), "{overlay}");
-            // From an artifact: the same one, in another directory of it.
+            // With an artifact, only the directory inside it changes.
             let release = WorkloadSpec { artifact: Some(Digest([7; 32])), dir: Some("api".into()), ..deployed(&source) };
             let carried = carry_over(&release, &key(), Some(&source), &name("prod")).unwrap().spec;
             let inside = wanted.strip_prefix("/home/ana/shop").unwrap().trim_start_matches('/');

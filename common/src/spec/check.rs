@@ -1,4 +1,4 @@
-//! What must be true of a spec wherever it comes from, and what is not acted on yet.
+//! Validation of specs from any source, and detection of fields that are not implemented yet.
 
 use super::error::printable;
 use super::placement::{Placement, RULES_MAX, bad_mount_path};
@@ -9,19 +9,19 @@ use crate::time::{SPAN_MAX, Span};
 use crate::units::{Bytes, Millicores};
 
 const SIGNALS: [&str; 6] = ["TERM", "INT", "QUIT", "HUP", "USR1", "USR2"];
-/// Longest text of one value: an argument, a variable, a path.
+/// Maximum length of one value, such as an argument, a variable or a path.
 const TEXT_MAX: usize = 64 << 10;
 const LIST_MAX: usize = 1000;
-/// Below this not even a shell starts.
+/// Minimum memory limit. Below this, not even a shell starts.
 const MEMORY_MIN: Bytes = Bytes::mib(1);
 const LOG_MIN: Bytes = Bytes(64 << 10);
-/// Slower than this a program does not even load.
+/// Minimum I/O rate. Below this, a program does not even load.
 const IO_MIN: Bytes = Bytes(64 << 10);
-/// Longest path of an HTTP check.
+/// Maximum length of an HTTP check's path.
 const PATH_MAX: usize = 2048;
 const PORTS_MAX: usize = 32;
 
-/// Every rule a project breaks, with JSON pointers into its JSON form.
+/// Validates a project and returns all errors, with JSON pointers into its JSON form.
 pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, spec) in &project.workloads {
@@ -36,12 +36,13 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     errors
 }
 
-/// Fields that are understood but not acted on yet, with JSON pointers: at present none.
+/// Returns the fields that are parsed but not implemented yet, with JSON pointers. There are currently none.
 pub fn not_available(_project: &ProjectSpec) -> Vec<FieldError> {
     vec![]
 }
 
-/// Why a workload of the file could never begin: it comes after itself, directly or by others of the file.
+/// Returns an error message if the workload depends on itself through `after`, directly or through other workloads in
+/// the file.
 pub(super) fn circle(workloads: &std::collections::BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
     let path = super::update::after_circle(|name| workloads.get(name).map_or(&[], |spec| spec.update.after.as_slice()), name)?;
     let path: Vec<&str> = path.iter().map(Name::as_str).collect();
@@ -57,7 +58,7 @@ fn error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String
     FieldError { pointer, message }
 }
 
-/// Where a field of the file stands in the JSON of [`WorkloadSpec`].
+/// Maps a field's path in the project file to its path in the JSON form of [`WorkloadSpec`].
 fn typed(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
     let keys: Vec<&str> = field.iter().map(String::as_str).collect();
     let port = |name: &str| spec.ports.iter().rposition(|p| p.name.as_str() == name).map(|at| at.to_string());
@@ -94,7 +95,7 @@ fn typed(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
     moved
 }
 
-/// Fields of a file that stand below `placement`.
+/// The top-level file keys that are nested under `placement` in the spec.
 const PLACEMENT: [&str; 12] = [
     "constraints",
     "affinity",
@@ -110,7 +111,7 @@ const PLACEMENT: [&str; 12] = [
     "arch",
 ];
 
-/// Odd but allowed.
+/// Returns warnings about settings that are valid but probably unintended.
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| spec.copies.unwrap_or(1) > 1) {
@@ -127,16 +128,16 @@ pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     notes
 }
 
-/// A rule that is broken.
+/// A violated validation rule.
 pub(super) struct Fault {
-    /// Path of the field as the file has it: `["health", "interval"]`.
+    /// The field's path in the project file, such as `["health", "interval"]`.
     pub field: Vec<String>,
-    /// Whether it is about the key, not the value.
+    /// Whether the error is about the key instead of the value.
     pub of_key: bool,
     pub message: String,
 }
 
-/// The rules of one workload that are broken.
+/// Validates one workload and returns all violations.
 pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
     let mut rules = Rules(Vec::new());
     let WorkloadSpec {
@@ -172,7 +173,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
     if let Driver::Container(container) = driver {
         rules.container(container, run, ports);
     }
-    // Of an image that is built, it is the source, and then the image.
+    // For a built image, the artifact is first the source and then the image.
     rules.want(artifact.is_none() || !in_container || build.is_some(), "artifact", || {
         "a container runs from its image, not from an artifact".into()
     });
@@ -277,23 +278,25 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
     rules.0
 }
 
+/// Collects the violations found while validating a workload.
 pub(super) struct Rules(Vec<Fault>);
 
 impl Rules {
+    /// Records a violation at the dotted `path` unless `good` is true.
     pub(super) fn want(&mut self, good: bool, path: &str, message: impl FnOnce() -> String) {
         if !good {
             self.0.push(Fault { field: path.split('.').map(str::to_owned).collect(), of_key: false, message: message() });
         }
     }
 
-    /// As [`Rules::want`], for a key of the user's in a table, or a place in a list.
+    /// Like [`Validator::require`], for the value of a user-defined table key or a list index.
     pub(super) fn want_in(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
         if !good {
             self.0.push(Fault { field: vec![table.to_owned(), key.to_owned()], of_key: false, message: message() });
         }
     }
 
-    /// As [`Rules::want_in`], about the key itself.
+    /// Like [`Validator::require_entry`], but reports the key itself.
     pub(super) fn want_key(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
         if !good {
             self.0.push(Fault { field: vec![table.to_owned(), key.to_owned()], of_key: true, message: message() });
@@ -431,7 +434,7 @@ impl Rules {
         });
     }
 
-    /// What would put a second copy beside the one there may be.
+    /// Rejects settings that could run a second replica next to an exclusive one.
     fn exclusive(&mut self, spec: &WorkloadSpec) {
         let at = "exclusive";
         self.want(spec.kind == Kind::Service, at, || "only a service can be `exclusive`".into());
@@ -531,8 +534,7 @@ impl Rules {
 
 const NOT_A_VARIABLE: &str = "cannot be the name of a variable: letters, digits and _ only, not a digit first";
 
-/// Whether the agent sets the variable; a workload learns its place from these.
-/// Why a secret cannot have this name; unset: it can.
+/// Returns the reason why `name` is not a valid secret name, if any.
 pub fn bad_secret_name(name: &str) -> Option<String> {
     if !is_variable(name) || name.len() > 128 {
         return Some(format!("`{}` cannot be a secret: letters, digits and _, no digit first, at most 128 of them", printable(name)));
@@ -540,7 +542,7 @@ pub fn bad_secret_name(name: &str) -> Option<String> {
     is_ours(name).then(|| format!("`{name}` is set by Optimus and cannot be a secret"))
 }
 
-/// The same of a variable.
+/// Returns the reason why `name` is not a valid environment variable name, if any.
 pub(crate) fn bad_variable_name(name: &str) -> Option<String> {
     if !is_variable(name) {
         return Some(format!("`{}` {NOT_A_VARIABLE}", printable(name)));
@@ -548,6 +550,7 @@ pub(crate) fn bad_variable_name(name: &str) -> Option<String> {
     is_ours(name).then(|| format!("`{name}` is set by Optimus"))
 }
 
+/// Returns whether the agent sets this variable to describe the replica to the workload.
 fn is_ours(name: &str) -> bool {
     name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_")
 }

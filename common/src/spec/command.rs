@@ -1,18 +1,19 @@
-//! Command lines: split into arguments when they are plain, left to a shell when they use its syntax.
+//! Parses command lines. A plain line is split into arguments, and a line with shell syntax is passed to a shell.
 
 use super::types::Run;
 
-/// First words a shell understands and no program answers to.
+/// Shell builtins and keywords, which cannot be executed as programs.
 const SHELL_WORDS: [&str; 21] = [
     "exec", "cd", "export", "source", ".", ":", "set", "unset", "eval", "ulimit", "umask", "trap", "wait", "if", "for", "while", "until",
     "case", "exit", "alias", "!",
 ];
 
-/// Reads a line as a person wrote it.
+/// Parses a command line written by a user.
 ///
-/// A line without shell syntax becomes its words, started directly. A line with `$`, `|`, `;`, `&`, `<`, `>`, `*`,
-/// `?`, `(`, `)`, `[`, `` ` ``, `~`, a comment, a leading `NAME=value` or a leading shell word is kept as it is for
-/// `/bin/sh -c`. Quoted or escaped characters are plain. `Err` says what is wrong with the line.
+/// A line without shell syntax is split into words and executed directly. A line with `$`, `|`, `;`, `&`, `<`, `>`,
+/// `*`, `?`, `(`, `)`, `[`, `` ` ``, `~`, a comment, a leading `NAME=value` or a leading shell keyword is passed
+/// unchanged to `/bin/sh -c`. Quoted or escaped characters are not shell syntax. The error describes what is wrong with
+/// the line.
 pub fn parse_line(line: &str) -> Result<Run, &'static str> {
     if line.trim().is_empty() {
         return Err("the command is empty");
@@ -29,7 +30,7 @@ pub fn parse_line(line: &str) -> Result<Run, &'static str> {
     }
 }
 
-/// Whether the line has shell syntax outside quotes; an open quote is an error for either reading.
+/// Returns whether the line has shell syntax outside quotes. An unclosed quote is an error either way.
 fn uses_shell(line: &str) -> Result<bool, &'static str> {
     let mut shell = false;
     let mut word_start = true;
@@ -58,7 +59,7 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
             '~' | '#' if at_start => {
                 shell = true;
                 if c == '#' {
-                    while chars.next_if(|c| *c != '\n').is_some() {} // quotes in a comment open nothing
+                    while chars.next_if(|c| *c != '\n').is_some() {} // ignore quotes inside a comment
                 }
             }
             _ => {}

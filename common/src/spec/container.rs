@@ -1,4 +1,4 @@
-//! A container's own part of a workload spec: its type, how a file writes it, and its rules.
+//! The container settings of a workload spec: types, parsing and validation.
 
 use std::collections::BTreeMap;
 
@@ -13,32 +13,32 @@ use super::types::{Port, Run};
 use crate::build::IMAGE_OF_BUILD;
 use crate::time::Span;
 
-/// Longest image reference; registries allow 255 for the name and 128 for the tag.
+/// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
 const IMAGE_MAX: usize = 512;
 const MOUNTS_MAX: usize = 64;
 const PULL_TIMEOUT: Span = Span::secs(300);
 const PULLS: [(&str, Pull); 3] = [("missing", Pull::Missing), ("always", Pull::Always), ("never", Pull::Never)];
 
-/// A container and how it is made.
+/// The settings for running a workload as a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Container {
-    /// Reference of the image: `registry/name:tag`, `name@sha256:...` or the id of one the node has.
+    /// The image reference: `registry/name:tag`, `name@sha256:...`, or the ID of an image on the node.
     pub image: String,
-    /// When the image is fetched.
+    /// When to pull the image.
     #[serde(default)]
     pub pull: Pull,
-    /// Longest time for fetching it.
+    /// The timeout for pulling the image.
     #[serde(default = "pull_timeout")]
     pub pull_timeout: Span,
-    /// Name of the registry login, kept on the node. Unset: none.
+    /// The name of registry credentials stored on the node. If unset, none are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<String>,
-    /// Replaces the image's entrypoint. Unset: the image's own; a shell line as `run` replaces it too.
+    /// Overrides the image's entrypoint. A shell command line in `run` also overrides it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
     #[serde(default)]
     pub network: Network,
-    /// The port inside the container for a port of the workload. Unset: the same as on the host, given as `PORT`.
+    /// The container port for each named workload port. Defaults to the host port, which is passed as `PORT`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -50,7 +50,7 @@ fn pull_timeout() -> Span {
 }
 
 impl Container {
-    /// The image with everything else left out.
+    /// Creates the default container settings for `image`.
     pub fn of(image: impl Into<String>) -> Self {
         Container {
             image: image.into(),
@@ -64,42 +64,42 @@ impl Container {
         }
     }
 
-    /// The port inside that a host port leads to.
+    /// Returns the container port that a host port maps to.
     pub fn inner_port(&self, name: &str, host: u16) -> u16 {
         self.ports.get(name).copied().unwrap_or(host)
     }
 }
 
-/// When an image is fetched.
+/// When to pull a container image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Pull {
-    /// If the node does not have it.
+    /// Pull only if the node does not have the image.
     #[default]
     Missing,
-    /// Before each start.
+    /// Pull before each start.
     Always,
-    /// Never: the node must have it.
+    /// Never pull. The node must already have the image.
     Never,
 }
 
-/// What network a container is in.
+/// The network that a container joins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = ContainerNetwork)]
 pub enum Network {
-    /// The engine's own, with the workload's ports published on the host.
+    /// The engine's default network, with the workload's ports published on the host.
     #[default]
     Bridge,
-    /// The host's.
+    /// The host's network.
     Host,
-    /// None but loopback.
+    /// Loopback only.
     None,
-    /// One that exists on the node under this name; ports are published.
+    /// An existing network on the node with this name. Ports are published.
     Named(String),
 }
 
-/// Something of the node seen inside the container.
+/// A host path or engine volume mounted into the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Mount {
     pub source: Source,
@@ -109,18 +109,20 @@ pub struct Mount {
     pub read_only: bool,
 }
 
-/// What is mounted.
+/// The source of a container mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
-    /// A path of the node, which must exist.
+    /// A path on the node, which must exist.
     Path(String),
-    /// A volume of the node's engine by name, of this project and environment alone; made when first used.
+    /// A named volume of the node's container engine. It is private to the project and environment, and is created on
+    /// first use.
     Volume(String),
 }
 
 impl Reader<'_> {
-    /// `image` and the table `container`. Unset: a process, or an image that was refused. `is_built`: the image is yet to be made.
+    /// Parses `image` and the `container` table. Returns `None` for a process or an invalid image. `is_built` means
+    /// that a build will produce the image.
     pub(super) fn container(&mut self, f: &Fields<'_>, is_built: bool) -> Option<Container> {
         let image = match f.get("image") {
             Some(node) => self.text("image", node)?,
@@ -147,7 +149,7 @@ impl Reader<'_> {
         Some(container)
     }
 
-    /// A process has no table `container`.
+    /// Reports a `container` table in a workload that has no image.
     fn no_image(&mut self, f: &Fields<'_>) -> Option<Container> {
         let node = f.get("container")?;
         self.error(&node.span, Some("container"), "`container` says how a container is made, but there is no `image`").hint =
@@ -175,10 +177,11 @@ impl Reader<'_> {
         self.within("ports", read)
     }
 
-    /// `SOURCE:TARGET` or `SOURCE:TARGET:ro`, the source a path of the node or the name of a volume.
+    /// Parses mounts of the form `SOURCE:TARGET` or `SOURCE:TARGET:ro`, where the source is a host path or a volume
+    /// name.
     fn mounts(&mut self, node: &Node) -> Vec<Mount> {
         let Value::List(items) = &node.value else {
-            self.list("mounts", node); // says what is wrong
+            self.list("mounts", node); // reports the type error
             return Vec::new();
         };
         let texts = self.list("mounts", node);
@@ -211,7 +214,7 @@ impl Reader<'_> {
 }
 
 impl Rules {
-    /// What must be true of a container, also beside the rest of its workload.
+    /// Validates the container settings, including against the workload's command and ports.
     pub(super) fn container(&mut self, container: &Container, run: &Run, ports: &[Port]) {
         let Container { image, pull: _, pull_timeout, auth, entrypoint, network, ports: inner, mounts } = container;
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
@@ -298,7 +301,7 @@ impl Rules {
     }
 }
 
-/// A name that is safe as part of a path.
+/// Returns whether `name` is safe to use as a path component.
 fn is_file_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     (1..=63).contains(&name.len()) && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain)

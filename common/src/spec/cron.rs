@@ -1,9 +1,9 @@
-//! Cron lines: which instants a schedule names. Pure: computed from the times given, with the zone data of this
-//! build, never the host's.
+//! Evaluates cron schedules. This module reads no clock, and uses the time zone data of this build instead of the
+//! host's.
 //!
-//! A fixed time that a clock change skips runs at the first instant after the gap; one that the change repeats runs
-//! once, the first time. Lines with `*` or `/` in minute or hour follow the clock: they skip the gap and go on
-//! through the repeated hour.
+//! A fixed time that a daylight saving change skips runs at the first instant after the gap. A fixed time that is
+//! repeated runs only the first time. Expressions with `*` or `/` in the minute or hour follow the clock: they skip the
+//! gap and continue through the repeated hour.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
@@ -14,27 +14,27 @@ use super::job::Schedule;
 use super::window::Window;
 use crate::time::Timestamp;
 
-/// Longest cron line.
+/// Maximum length of a cron expression.
 const LINE_MAX: usize = 256;
-/// A line that names something every minute names some thousands in so long, in milliseconds.
+/// The initial look-back of a search, in milliseconds. An every-minute schedule has a few thousand occurrences in it.
 const NEAR: u64 = 2 * 24 * 3_600_000;
 
-/// A schedule that was understood.
+/// A parsed cron expression with its time zone.
 #[derive(Debug, Clone)]
 pub struct Timetable {
     cron: Cron,
     zone: TimeZone,
 }
 
-/// An instant a schedule names.
+/// One occurrence of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
     pub at: Timestamp,
-    /// The same with its zone, for people: `2026-10-25T02:30:00+01:00[Europe/Berlin]`.
+    /// The local time with its zone, for display: `2026-10-25T02:30:00+01:00[Europe/Berlin]`.
     pub local: String,
 }
 
-/// Why a schedule cannot be used; which of its fields, and what is wrong.
+/// An invalid cron expression or time zone.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
     #[error("{0}")]
@@ -56,18 +56,18 @@ impl Timetable {
         let cron = parser.parse(line).map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
         let zone = zone(&schedule.timezone)?;
         let table = Timetable { cron, zone };
-        // A line such as `0 0 30 2 *` is well formed and names nothing.
+        // An expression such as `0 0 30 2 *` is well formed but never matches.
         if table.after(Timestamp(0)).is_none() {
             return Err(CronError::Line(format!("`{line}` names no time at all")));
         }
         Ok(table)
     }
 
-    /// The first instant after `at`; none if the line names no more.
+    /// Returns the first occurrence after `at`, if there is one.
     pub fn after(&self, at: Timestamp) -> Option<Instance> {
         let from = Instant::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
         let mut from = from.to_zoned(self.zone.clone());
-        // The search reads local fields, and at a repeated hour those of one instant fit another: never go back.
+        // The search uses local time, which is ambiguous in a repeated hour. Skip results that are not later than `at`.
         for _ in 0..8 {
             let next: Zoned = self.cron.find_next_occurrence(&from, false).ok()?;
             let millis = u64::try_from(next.timestamp().as_millisecond()).ok()?;
@@ -79,9 +79,11 @@ impl Timetable {
         None
     }
 
-    /// The newest `keep` instants after `after` up to and with `until`, in order, and whether there were more.
+    /// Returns the newest `keep` occurrences after `after` and up to `until` inclusive, in order, and whether there
+    /// were more.
     pub fn between(&self, after: Timestamp, until: Timestamp, keep: usize) -> (Vec<Instance>, bool) {
-        // From the end, and from further back only while they are too few: one of the clocks may have been wrong by years.
+        // Search backwards from the end, widening only while there are too few results, because one of the clocks may
+        // have been wrong by years.
         let mut near = NEAR;
         let found = loop {
             let from = Timestamp(until.0.saturating_sub(near)).max(after);
@@ -96,12 +98,12 @@ impl Timetable {
         (found.into_iter().skip(surplus).collect(), more)
     }
 
-    /// When a part of the day begins next, by the clocks of the schedule's zone. None: `at` is in it.
+    /// Returns when `window` next opens in the schedule's time zone, or `None` if it is open at `at`.
     pub fn opens(&self, window: Window, at: Timestamp) -> Option<Timestamp> {
         window.opens(&self.zone, at)
     }
 
-    /// When the part of the day ends that `at` is in.
+    /// Returns when the `window` that contains `at` closes.
     pub fn closes(&self, window: Window, at: Timestamp) -> Timestamp {
         window.closes(&self.zone, at)
     }
@@ -116,7 +118,7 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
     if name == "UTC" {
         return Ok(TimeZone::UTC);
     }
-    // Of this build: servers must agree whatever their hosts have installed.
+    // Use the bundled data, so that all servers agree regardless of what their hosts have installed.
     TimeZoneDatabase::bundled().get(name).map_err(|_| {
         CronError::Zone(format!("there is no time zone `{}`; write an IANA name such as Europe/Berlin", super::error::printable(name)))
     })

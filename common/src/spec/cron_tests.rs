@@ -1,3 +1,5 @@
+//! Tests for cron schedules, especially across daylight saving changes.
+
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -74,14 +76,14 @@ const ZONES: [&str; 8] = [
     "Europe/Berlin",
     "America/New_York",
     "America/Sao_Paulo",
-    "Australia/Lord_Howe", // half an hour
+    "Australia/Lord_Howe", // shifts by half an hour
     "Asia/Kathmandu",
     "Africa/Casablanca", // changes around Ramadan
     "Pacific/Apia",      // skipped a whole day
 ];
 
-/// Every minute a line with plain numbers names, told apart from croner: by asking each minute of the year what the
-/// local clock shows.
+/// An oracle that is independent of croner. It finds the occurrences of a fixed daily time by checking the local clock
+/// at every minute.
 fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -> Vec<Timestamp> {
     let mut found = Vec::new();
     let mut seen: Option<jiff::civil::Date> = None;
@@ -89,7 +91,7 @@ fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -
     for n in 0..=days * 24 * 60 {
         let now = Instant::from_millisecond((from.0 + n * 60_000) as i64).unwrap().to_zoned(zone.clone());
         let wanted = now.date().at(hour, minute, 0, 0);
-        // The clock shows it, or has just jumped over it.
+        // The local clock shows the time or has just jumped over it.
         let jumped = before.as_ref().is_some_and(|b| b.date() == now.date() && b.datetime() < wanted && now.datetime() > wanted);
         if (now.datetime() == wanted || jumped) && seen != Some(now.date()) {
             seen = Some(now.date());
@@ -105,7 +107,7 @@ fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// In every zone and over every clock change: once a day, never missed, never doubled.
+    /// In every zone and across every clock change, a daily schedule fires exactly once per day.
     #[test]
     fn a_daily_run_happens_once_each_day(zone in 0..ZONES.len(), hour in 0i8..24, minute in 0i8..60, day in 0u64..300) {
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + day * 86_400_000);
@@ -116,7 +118,7 @@ proptest! {
         prop_assert_eq!(found, expected(hour, minute, &zone_of, from, 120));
     }
 
-    /// Asking from any instant gives a later one, and none lies between.
+    /// The next occurrence is later than the starting time, and there is none in between.
     #[test]
     fn the_next_is_later_and_nothing_is_between(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
         let table = table(&format!("*/{step} * * * *"), ZONES[zone]);

@@ -1,19 +1,19 @@
-//! A project file that was changed away from its directory, as in a browser.
+//! Parses a project file that was edited without its directory, for example in a browser.
 //!
-//! Only its text is there, not the files beside it. A workload that runs keeps those it was deployed with, and what was built of
-//! them; one that is new has none, and says so.
+//! Only the text is available. An existing workload keeps the files and build output that it was deployed with. A new
+//! workload has no files, which produces a warning.
 
 use super::carry::{BASE, directory};
 use super::{Context, Parsed, SpecErrors, WorkloadSpec, parse_toml};
 use crate::ids::{Name, WorkloadKey};
 
-/// The release that runs, and the text of the project file it came from.
+/// A workload's current spec, and the text of the project file that it came from.
 pub type Running<'r> = (&'r WorkloadSpec, Option<&'r str>);
 
-/// Reads `text` for an environment; `project` is that of a file that names none.
+/// Parses `text` for an environment. `project` is used if the file does not name one.
 ///
 /// # Errors
-/// Everything wrong with the text.
+/// Returns all errors in the text.
 pub fn edited<'r>(
     text: &str,
     project: &Name,
@@ -29,7 +29,7 @@ pub fn edited<'r>(
     for (workload, spec) in &mut parsed.spec.workloads {
         let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
         if let Some((release, source)) = running(&key) {
-            // What of its directory was written in the file it came from.
+            // The `dir` from the project file that the release was deployed from.
             let old = source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
             (spec.dir, spec.artifact) = directory(release, old.as_deref(), spec.dir.take());
             spec.build = release.build.clone();
@@ -68,7 +68,7 @@ mod tests {
         let spec = &parsed.spec.workloads[&name("web")];
         assert_eq!((spec.artifact, spec.dir.as_deref(), parsed.warnings.len()), (release.artifact, Some("api"), 0));
         assert_ne!(spec.run, release.run);
-        // Another directory of the same files.
+        // A different directory in the same artifact.
         let moved = read(&SOURCE.replace("api", "web"), Some((&release, Some(SOURCE))));
         assert_eq!(moved.spec.workloads[&name("web")].dir.as_deref(), Some("web"));
     }
@@ -78,7 +78,7 @@ mod tests {
         let parsed = read(SOURCE, None);
         assert_eq!(parsed.spec.workloads[&name("web")].dir, None);
         assert!(parsed.warnings[0].starts_with("web is new"), "{:?}", parsed.warnings);
-        // A directory of the node is one all the same.
+        // An absolute directory on the node is kept.
         let fixed = read(&SOURCE.replace("\"api\"", "\"/srv/app\""), None);
         assert_eq!((fixed.spec.workloads[&name("web")].dir.as_deref(), fixed.warnings.len()), (Some("/srv/app"), 0));
     }

@@ -1,4 +1,4 @@
-//! Errors with a place, shown the way a compiler shows them.
+//! Spec errors with source locations, formatted like compiler diagnostics.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,13 +9,13 @@ use super::ERRORS_MAX;
 use crate::api::v1::FieldError;
 use crate::reason::code;
 
-/// One thing wrong with a spec.
+/// One error in a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecError {
     pub message: String,
-    /// What to do, shown beside the caret.
+    /// A suggested fix, shown next to the caret.
     pub hint: Option<String>,
-    /// Bytes of the source it is about.
+    /// The byte range in the source.
     pub span: Option<Range<usize>>,
     /// Keys from the root to the value.
     pub path: Vec<String>,
@@ -29,27 +29,27 @@ impl SpecError {
         self.hint = Some(hint.into());
         self
     }
-    /// RFC 6901.
+    /// Returns the path as a JSON pointer (RFC 6901).
     pub fn pointer(&self) -> String {
         self.path.iter().map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1"))).collect()
     }
 }
 
-/// Everything wrong with a file, in the order of its lines.
+/// All errors in a file, in source order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecErrors {
     pub file: String,
     source: String,
     /// At most [`ERRORS_MAX`].
     pub errors: Vec<SpecError>,
-    /// How many more there are.
+    /// The number of errors that were omitted.
     pub more: usize,
 }
 
 impl SpecErrors {
     pub(super) fn new(file: &str, source: &str, mut errors: Vec<SpecError>) -> Self {
-        errors.sort_by_key(|e| e.span.as_ref().map_or(0, |s| s.start)); // stable: the order found breaks ties
-        // The same line is read once for each environment.
+        errors.sort_by_key(|e| e.span.as_ref().map_or(0, |s| s.start)); // stable sort: ties stay in discovery order
+        // Remove duplicates, since the same line is parsed once per environment.
         let mut seen = BTreeSet::new();
         errors.retain(|e| seen.insert((e.span.as_ref().map(|s| (s.start, s.end)), e.pointer(), e.message.clone())));
         let more = errors.len().saturating_sub(ERRORS_MAX);
@@ -76,7 +76,7 @@ impl fmt::Display for SpecErrors {
 }
 
 impl SpecErrors {
-    /// As the API lists them in a `Problem`.
+    /// Converts the errors to the form used in an API `Problem`.
     pub fn field_errors(&self) -> Vec<FieldError> {
         let message = |e: &SpecError| e.hint.as_ref().map_or_else(|| e.message.clone(), |hint| format!("{}; {hint}", e.message));
         self.errors.iter().map(|e| FieldError { pointer: e.pointer(), message: message(e) }).collect()
@@ -88,11 +88,11 @@ impl SpecErrors {
         let Some(span) = &error.span else {
             let pointer = error.pointer();
             if !pointer.is_empty() {
-                writeln!(f, "  at {}", printable_up_to(&pointer, 200))?; // its keys are the user's
+                writeln!(f, "  at {}", printable_up_to(&pointer, 200))?; // the keys are user input
             }
             return if hint.is_empty() { Ok(()) } else { writeln!(f, "  {hint}") };
         };
-        // The very end is shown behind the last line that has text, not on an empty one after it.
+        // Show an error at the end of the file after the last non-empty line.
         let start = if span.start >= self.source.len() { self.source.trim_end().len() } else { floor(&self.source, span.start) };
         let line_start = self.source[..start].rfind('\n').map_or(0, |at| at + 1);
         let line_end = self.source[start..].find('\n').map_or(self.source.len(), |at| start + at);
@@ -103,7 +103,7 @@ impl SpecErrors {
         let end = floor(&self.source, span.end).clamp(start, line_start + line.len().max(start - line_start));
         let width = self.source[start..end].chars().count().max(1);
         let gutter = number.to_string().len();
-        // Tabs and long lines would put the caret in another column than the text.
+        // Replace tabs and crop long lines so that the caret lines up with the text.
         let (shown, pad) = window(line, column, width);
         writeln!(f, "{:gutter$}--> {}:{number}:{column}", " ", self.file)?;
         writeln!(f, "{:gutter$} |", " ")?;
@@ -113,10 +113,10 @@ impl SpecErrors {
     }
 }
 
-/// Most characters of a source line that are shown.
+/// Maximum number of characters shown from a source line.
 const LINE_SHOWN: usize = 100;
 
-/// The part of a line that holds the place, printable, and the column of the place in it (from 0).
+/// Returns the printable part of `line` around the error, and the error's zero-based column in it.
 fn window(line: &str, column: usize, width: usize) -> (String, usize) {
     let clean: Vec<char> = line.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
     let at = column - 1;
@@ -125,12 +125,12 @@ fn window(line: &str, column: usize, width: usize) -> (String, usize) {
     (shown.trim_end().to_owned(), at - first)
 }
 
-/// Control and direction-changing characters would let a file rewrite the terminal it is shown on.
+/// Rejects control and bidirectional characters, which would let a file manipulate the terminal.
 fn is_printable(c: char) -> bool {
     !c.is_control() && !matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
-/// Text of the user inside a message: escaped where it does not print, and short.
+/// Escapes and truncates user text for use in a message.
 pub(super) fn printable(text: &str) -> String {
     printable_up_to(text, 60)
 }
@@ -141,7 +141,7 @@ fn printable_up_to(text: &str, longest: usize) -> String {
     if text.chars().count() > longest { format!("{clean}...") } else { clean }
 }
 
-/// Reads a quantity or a name. Their errors repeat the text, which need not be fit for that.
+/// Parses a quantity or a name. Their errors quote the input, so it is escaped and truncated.
 pub(super) fn parse<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
     text.parse::<T>().map_err(|error| {
         let message = error.to_string();
@@ -150,7 +150,7 @@ pub(super) fn parse<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, Stri
     })
 }
 
-/// The candidate a writer most likely meant by `word`.
+/// Returns the known word that `word` is most likely a typo of.
 pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     if word.len() > 64 {
         return None;
@@ -162,7 +162,7 @@ pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     near.min_by_key(|(d, _)| *d).map(|(_, k)| k)
 }
 
-/// The nearest character boundary at or before `at`.
+/// Returns the nearest character boundary at or before `at`.
 fn floor(text: &str, at: usize) -> usize {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {

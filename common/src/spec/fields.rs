@@ -1,26 +1,26 @@
-//! Every field of a project file, once: for the reader, `optimus explain FIELD` and the template.
+//! The single definition of every project file field, used by the parser, `optimus explain FIELD` and the template.
 
 use std::fmt::Write as _;
 
 use super::types::Kind;
 
-/// One field. `name` is its path below a workload: `health.interval`.
+/// The documentation of one field. `name` is its path within a workload, such as `health.interval`.
 #[derive(Debug, Clone, Copy)]
 pub struct Field {
     pub name: &'static str,
-    /// What may be written.
+    /// The accepted values.
     pub takes: &'static str,
-    /// What stands when it is left out.
+    /// The default value.
     pub default: &'static str,
     pub example: &'static str,
     pub about: &'static str,
-    /// False: understood, but `deploy` refuses it as not available yet.
+    /// If false, the field is parsed but `deploy` rejects it as not implemented yet.
     pub available: bool,
 }
 
 macro_rules! fields {
     ($($name:literal, $takes:literal, $default:literal, $example:literal, $available:literal, $about:literal;)+) => {
-        /// In the order a file would have them.
+        /// All fields, in the order in which a file would list them.
         pub const FIELDS: &[Field] = &[$(Field { name: $name, takes: $takes, default: $default, example: $example, about: $about, available: $available }),+];
     };
 }
@@ -268,7 +268,7 @@ fields! {
 const ALL: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
 
 impl Field {
-    /// The kinds of workload that take it; none for what stands outside workloads.
+    /// Returns the workload kinds that accept this field. Empty for a field outside any workload.
     pub fn kinds(&self) -> &'static [Kind] {
         if self.name == "update.percent" {
             return &[Kind::Daemon];
@@ -282,19 +282,19 @@ impl Field {
     }
 }
 
-/// A field by its path. `liveness.*` is that of `health.*`.
+/// Looks up a field by its path. `liveness.*` resolves to `health.*`.
 pub fn field(name: &str) -> Option<&'static Field> {
     let health = name.strip_prefix("liveness.").map(|rest| format!("health.{rest}"));
     let known = health.as_deref().unwrap_or(name);
     FIELDS.iter().find(|f| f.name == known)
 }
 
-/// The names, in order.
+/// Returns all field names, in order.
 pub fn field_names() -> Vec<&'static str> {
     FIELDS.iter().map(|f| f.name).collect()
 }
 
-/// The names directly below a prefix (`""`, `"health"`).
+/// Returns the names of the fields directly under `prefix`, such as `""` or `"health"`.
 pub(super) fn below(prefix: &str) -> Vec<&'static str> {
     FIELDS
         .iter()
@@ -305,7 +305,7 @@ pub(super) fn below(prefix: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// The documentation of a field, for people. `liveness.*` is that of `health.*`.
+/// Formats a field's documentation for display. `liveness.*` resolves to `health.*`.
 pub fn explain_field(name: &str) -> Option<String> {
     let field = field(name)?;
     let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);

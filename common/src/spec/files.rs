@@ -1,4 +1,4 @@
-//! Files that the agent makes for each copy: settings and secrets for programs that read them from a file.
+//! Config files that the agent renders for each replica, for programs that read settings and secrets from files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,35 +13,37 @@ use super::types::WorkloadSpec;
 use crate::ids::Name;
 use crate::template::{self, Named};
 
-/// Most files of one workload.
+/// Maximum number of config files per workload.
 const FILES_MAX: usize = 50;
-/// Longest template, and all of a workload together: they are in the replicated state, and go to each node that runs it.
+/// Maximum size of one template, and of all of a workload's templates. They are stored in the replicated state and sent
+/// to every node that runs the workload.
 pub const TEMPLATE_MAX: usize = 64 << 10;
 const TEMPLATES_MAX: usize = 256 << 10;
-/// Most workloads whose copies one workload is told.
+/// Maximum number of services that a workload's templates can refer to.
 const SERVICES_MAX: usize = 32;
 
-/// A file made of a template. It lies in memory, readable by the user of the copy alone, and goes with it.
+/// A config file rendered from a template. It is stored in memory, is readable only by the replica's user, and is
+/// removed with the replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigFile {
-    /// What it is made of.
+    /// The template text.
     pub template: String,
-    /// Where the template was read from, below the directory of the project file.
+    /// The path that the template was read from, relative to the project file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// Where the copy sees it too: an absolute path.
+    /// An additional absolute path at which the replica sees the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// Each of its lines, `NAME=value`, is a variable of the process as well.
+    /// Whether each `NAME=value` line of the file also becomes an environment variable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub variables: bool,
-    /// What happens when it would come out otherwise while the copy runs.
+    /// The action to take when the rendered content changes while the replica is running.
     #[serde(default, skip_serializing_if = "OnChange::is_default")]
     pub on_change: OnChange,
-    /// The secrets its template names.
+    /// The secrets that the template refers to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
-    /// The workloads whose copies its template names.
+    /// The workloads whose endpoints the template refers to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<Name>,
 }
@@ -49,12 +51,12 @@ pub struct ConfigFile {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OnChange {
-    /// The copy is started anew.
+    /// Restart the replica.
     #[default]
     Restart,
-    /// The file is written anew, and that is all.
+    /// Rewrite the file and do nothing else.
     Nothing,
-    /// The file is written anew, and the copy gets the signal.
+    /// Rewrite the file and send this signal to the replica.
     Hup,
     Usr1,
     Usr2,
@@ -75,20 +77,20 @@ impl OnChange {
 }
 
 impl ConfigFile {
-    /// Of a template, with what that names.
+    /// Creates a config file from a template, recording the secrets and services that it refers to.
     ///
     /// # Errors
-    /// What is wrong with the template.
+    /// Returns a message if the template is invalid.
     pub fn of(template: String) -> Result<Self, String> {
         let mut file = ConfigFile::default();
         file.fill(template)?;
         Ok(file)
     }
 
-    /// Takes on the template that was read from its source.
+    /// Sets the template text that was read from `source`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a message if the template is invalid.
     pub fn fill(&mut self, template: String) -> Result<(), String> {
         let Named { secrets, services } = template::names(&template)?;
         (self.secrets, self.services) = (secrets.into_iter().collect(), services.into_iter().collect());
@@ -96,37 +98,37 @@ impl ConfigFile {
         Ok(())
     }
 
-    /// Its template stands in a file of its own that was not read yet.
+    /// Returns whether the template is an external file that has not been read yet.
     pub fn is_unread(&self) -> bool {
         self.source.is_some() && self.template.is_empty()
     }
 }
 
 impl WorkloadSpec {
-    /// Every secret it is given, as a variable or in a file.
+    /// Returns all secrets that the workload receives, as variables or in files.
     pub fn all_secrets(&self) -> BTreeSet<&String> {
         self.secrets.iter().chain(self.inside.files.values().flat_map(|file| &file.secrets)).collect()
     }
 
-    /// Whether a copy has to start anew for another version of a secret: not where it reads it from files that may change
-    /// as it runs.
+    /// Returns whether a new version of the secret requires a restart. It does not if the secret is used only in files
+    /// that can be updated in place.
     pub fn starts_with_secret(&self, name: &str) -> bool {
         let named = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
         self.secrets.iter().any(|secret| secret == name)
             || self.inside.files.values().any(|file| file.on_change == OnChange::Restart && named(file))
     }
 
-    /// The workloads whose copies it has to be told.
+    /// Returns the workloads whose endpoints the templates refer to.
     pub fn named_services(&self) -> BTreeSet<&Name> {
         self.inside.files.values().flat_map(|file| &file.services).collect()
     }
 }
 
-/// The files as far as a running copy depends on them.
+/// Returns the parts of the config files that need a restart to change.
 pub(super) fn lasting(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, ConfigFile> {
     let of = |file: &ConfigFile| match file.on_change {
         OnChange::Restart => ConfigFile { source: None, ..file.clone() },
-        // Which it is to be when it changes is nothing to the copy either, so long as it may.
+        // Switching between the in-place actions needs no restart either.
         _ => ConfigFile { at: file.at.clone(), variables: file.variables, on_change: OnChange::Nothing, ..ConfigFile::default() },
     };
     files.iter().map(|(name, file)| (name.clone(), of(file))).collect()

@@ -1,4 +1,4 @@
-//! What an agent does inside a copy beside starting it.
+//! A workload's runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
 
 use std::collections::BTreeMap;
 
@@ -15,48 +15,48 @@ use crate::ids::Name;
 use crate::secret::SecretValue;
 use crate::time::Span;
 
-/// Most actions of one workload.
+/// Maximum number of actions per workload.
 const ACTIONS_MAX: usize = 50;
-/// Most tokens of one copy.
+/// Maximum number of workload identity tokens per replica.
 const IDENTITIES_MAX: usize = 10;
-/// Longest audience of a token.
+/// Maximum length of a token's audience.
 const AUDIENCE_MAX: usize = 255;
-/// That of the tokens people work with here.
+/// The audience of this cluster's own access tokens. Workloads cannot request it.
 const OUR_AUDIENCE: &str = "optimus";
-/// Most programs beside the workload's own.
+/// Maximum number of sidecars.
 const SIDECARS_MAX: usize = 20;
-/// Most commands that run before the workload's own.
+/// Maximum number of `before` commands.
 const BEFORE_MAX: usize = 20;
-/// Longest run of the command after the end of a copy.
+/// The timeout for the `after_stop` command.
 const AFTER_STOP_MAX: Span = Span::secs(600);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Inside {
-    /// Commands that people may run in a copy by their name.
+    /// Named commands that users can run in a replica.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub actions: BTreeMap<Name, Run>,
-    /// Programs that run beside the command of `run` for as long as it does, begun before it in this order.
+    /// Programs that run alongside the `run` command for its whole lifetime. They start before it, in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sidecars: Vec<Sidecar>,
-    /// Run in turn before the command of `run`, each to a good end.
+    /// Commands to run in order before the `run` command. Each must succeed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before: Vec<Run>,
-    /// Run in a copy that is to stop, before it gets the signal.
+    /// A command to run in a replica before it receives the stop signal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_stop: Option<Run>,
-    /// Run where a copy was, once all of it has ended and it is not started again there.
+    /// A command to run on the replica's node after all of its processes have exited, if it will not restart there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_stop: Option<Run>,
-    /// What its processes are kept from. Unset: `default`.
+    /// The sandbox profile. Defaults to `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<Sandbox>,
-    /// Files that are made for each copy, by their names in the directory `OPTIMUS_FILES`.
+    /// Config files rendered for each replica, keyed by their names in the `OPTIMUS_FILES` directory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, ConfigFile>,
-    /// Whom it can prove to who it is, by names of its own: the audience of a token, which is kept fresh in a file.
+    /// The audiences of workload identity tokens, keyed by a name of your choice. Each token is kept fresh in a file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identity: BTreeMap<Name, String>,
-    /// The tokens, in what the agent of a copy receives. Nobody else is told; what a file says here is refused.
+    /// The tokens. They are set only in the spec sent to the replica's agent, and are rejected in a project file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(ignore)]
     #[serde(serialize_with = "crate::secret::sent")]
@@ -67,21 +67,21 @@ pub struct Inside {
 pub struct Sidecar {
     pub name: Name,
     pub run: Run,
-    /// Repeated until it ends well; the command of `run` waits for it. Unset: it does not wait.
+    /// A readiness command, retried until it succeeds. The `run` command waits for it. If unset, it does not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<Run>,
 }
 
-/// What the processes of a copy are kept from, beside what their user and limits keep them from.
+/// The restrictions on a replica's processes, in addition to their user and resource limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Sandbox {
-    /// System calls that only administer a host.
+    /// Blocks system calls that are only used to administer a host.
     #[default]
     Default,
-    /// Also writing anywhere but in its own directories.
+    /// Also blocks writes outside the replica's own directories.
     Strict,
-    /// Nothing more.
+    /// No additional restrictions.
     None,
 }
 
@@ -90,7 +90,7 @@ impl Inside {
         *self == Inside::default()
     }
 
-    /// Without what a running copy takes on as it is.
+    /// Returns the settings that need a restart to change.
     pub(super) fn lasting(&self) -> Inside {
         let files = files::lasting(&self.files);
         let (before_stop, after_stop) = (None, None);
@@ -99,8 +99,8 @@ impl Inside {
 }
 
 impl WorkloadSpec {
-    /// How `after_stop` is run: as one more run of the copy, with its user, limits, environment, files and volumes, that has an
-    /// end. Unset: there is none.
+    /// Returns the spec for running `after_stop`, if set. The command runs as a one-off job with the replica's user,
+    /// limits, environment, files and volumes.
     pub fn after_stop(&self) -> Option<WorkloadSpec> {
         let run = self.inside.after_stop.clone()?;
         let Inside { sandbox, files, identity, identity_tokens, .. } = self.inside.clone();
@@ -141,7 +141,7 @@ impl Reader<'_> {
         identity
     }
 
-    /// By name: a command line, or a table with one.
+    /// Parses sidecars by name. Each is a command line or a table that contains one.
     fn sidecars(&mut self, node: &Node) -> Vec<Sidecar> {
         let Some(entries) = self.table("sidecars", node) else { return vec![] };
         self.within("sidecars", |r| entries.iter().filter_map(|entry| r.sidecar(entry)).collect())
@@ -171,7 +171,7 @@ impl Reader<'_> {
         })
     }
 
-    /// One command line, or a list of them.
+    /// Parses one command line or a list of them.
     fn before(&mut self, node: &Node) -> Vec<Run> {
         match &node.value {
             Value::List(items) => {
@@ -230,7 +230,8 @@ pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
     before.iter().take(BEFORE_MAX).for_each(|run| rules.command("before", run));
     before_stop.iter().for_each(|run| rules.command("before_stop", run));
     after_stop.iter().for_each(|run| rules.command("after_stop", run));
-    // Until the last of them has ended nothing listens; only a check can tell.
+    // Nothing listens until these commands have finished, so only a readiness check can detect that the replica is
+    // ready.
     let unseen = spec.kind != Kind::Job && spec.health.readiness.is_none();
     let waits = sidecars.iter().any(|sidecar| sidecar.ready.is_some());
     for (field, waits) in [("before", !before.is_empty()), ("sidecars", waits)] {

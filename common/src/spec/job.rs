@@ -1,4 +1,4 @@
-//! What a job says beside what every workload says: when it runs, and how its runs are kept apart.
+//! The job-specific parts of a spec: the schedule and the run policy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,34 +8,34 @@ use utoipa::ToSchema;
 
 use crate::time::{Span, Timestamp};
 
-/// Most runs of one job at the same time, and most that wait.
+/// Maximum number of active runs and of queued runs per job.
 pub const ACTIVE_MAX: u32 = 1000;
 pub const WAITING_MAX: u32 = 1000;
-/// Most ended runs of one job that are remembered.
+/// Maximum number of finished runs retained per job.
 pub const KEEP_MAX: u32 = 200;
 pub const RETRIES_MAX: u32 = 100;
-/// Longest payload of a run, in bytes.
+/// Maximum size of a run's payload, in bytes.
 pub const PAYLOAD_MAX: usize = 16 << 10;
-/// Most parameters of a run, and the longest value of one in bytes.
+/// Maximum number of parameters per run, and maximum size of each value in bytes.
 pub const PARAMS_MAX: usize = 32;
 pub const PARAM_MAX: usize = 1024;
-/// Most missed runs that `run_all` makes up for, the newest of them.
+/// Maximum number of missed runs that `run_all` catches up on. The newest ones are run.
 pub const MISSED_MAX: usize = 50;
 
-/// When a job runs by itself.
+/// A cron schedule for running a job automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Schedule {
     /// Five fields: minute, hour, day of the month, month, day of the week.
     pub cron: String,
-    /// IANA name of the zone the fields are read in.
+    /// The IANA time zone of the cron expression.
     pub timezone: String,
     pub overlap: Overlap,
     pub missed: Missed,
-    /// Each run starts up to so much later, by an amount that depends on the run alone.
+    /// The maximum start delay. Each run's delay is derived deterministically from the run.
     pub jitter: Span,
 }
 
-/// What happens when a run is due while another of the job is active.
+/// The action to take when a run is due while another run of the job is active.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Overlap {
@@ -48,20 +48,20 @@ pub enum Overlap {
     Allow,
 }
 
-/// What happens to runs that were due while nobody could start them.
+/// The action to take for runs that were due while the cluster could not start them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Missed {
     Skip,
-    /// The newest of them runs now, once.
+    /// Start only the newest missed run.
     #[default]
     RunOnce,
-    /// All of them run, one after another unless they may overlap; at most [`MISSED_MAX`].
+    /// Start all missed runs, up to 50. They run one at a time unless overlap is allowed.
     RunAll,
 }
 
 impl Schedule {
-    /// The schedule of a cron line alone.
+    /// Creates a schedule with default settings from a cron expression.
     pub fn of(cron: impl Into<String>) -> Self {
         Schedule { cron: cron.into(), timezone: "UTC".into(), overlap: Overlap::default(), missed: Missed::default(), jitter: Span(0) }
     }
@@ -82,7 +82,8 @@ impl<'de> Deserialize<'de> for Schedule {
             jitter: Span,
         }
 
-        // A cron line alone is a schedule too. Not an untagged enum: that one reads binary forms as if they were text.
+        // Accept a bare cron expression too. An untagged enum would not work, because it reads binary formats as
+        // human-readable.
         struct Written;
         impl<'de> de::Visitor<'de> for Written {
             type Value = Schedule;
@@ -101,26 +102,26 @@ impl<'de> Deserialize<'de> for Schedule {
     }
 }
 
-/// How the runs of a job are admitted, retried and remembered.
+/// The concurrency, retry and retention settings for a job's runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Runs {
-    /// Runs at the same time.
+    /// The maximum number of concurrent runs.
     pub active: u32,
-    /// Runs that wait for their turn; a further one is refused.
+    /// The maximum number of queued runs. Further runs are rejected.
     pub waiting: u32,
-    /// How often the copies of one run may fail before the run has failed.
+    /// The number of replica failures that a run tolerates before it fails.
     pub retries: u32,
-    /// Ended runs whose records are kept.
+    /// The number of finished runs to retain.
     pub keep: u32,
-    /// What starts a run beside the schedule and a request.
+    /// The trigger for runs, in addition to the schedule and explicit requests.
     pub on: RunOn,
-    /// Names of the parameters a run must be given.
+    /// The names of the required parameters.
     #[serde(default)]
     pub params: Vec<String>,
     pub payload: PayloadRule,
-    /// Longest time until its copies are placed; then the run has failed.
+    /// A run fails if its replicas are not placed within this time.
     pub start_within: Span,
-    /// What this run was given. Set by the control plane in what an agent receives, never by a user.
+    /// The input of one run. The control plane sets it in the spec sent to an agent, and users cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(ignore)]
     pub input: Option<Box<RunInput>>,
@@ -131,7 +132,7 @@ pub struct Runs {
 pub enum RunOn {
     /// Each new release runs once.
     Deploy,
-    /// Only what asks for it.
+    /// Run only on request or on schedule.
     Request,
 }
 
@@ -145,7 +146,7 @@ pub enum PayloadRule {
 }
 
 impl Runs {
-    /// What stands when a job says nothing of its runs.
+    /// Returns the default policy for a job with the given schedule.
     pub fn of(schedule: Option<&Schedule>) -> Self {
         let one_at_a_time = schedule.is_some_and(|s| s.overlap != Overlap::Allow);
         Runs {
@@ -161,13 +162,13 @@ impl Runs {
         }
     }
 
-    /// Whether a run cannot start without something that only a request can give.
+    /// Returns whether a run needs parameters or a payload, which only a request can supply.
     pub fn is_parameterised(&self) -> bool {
         !self.params.is_empty() || self.payload == PayloadRule::Required
     }
 }
 
-/// What one run knows of itself.
+/// The identity, parameters and payload of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInput {
     pub run: String,

@@ -1,4 +1,4 @@
-//! Reads and checks the fields that only jobs have.
+//! Parsing and validation of the job-specific fields.
 
 use std::str::FromStr;
 
@@ -11,10 +11,10 @@ use super::read::Reader;
 use super::types::Kind;
 use crate::time::{SPAN_MAX, Span};
 
-/// Latest start of a run by jitter.
+/// Maximum jitter of a schedule.
 const JITTER_MAX: Span = Span::secs(3600);
 
-/// A value that is one of a few words.
+/// Implements `FromStr` and a list of keywords for an enum.
 macro_rules! words {
     ($type:ident { $($word:literal = $variant:ident),+ }) => {
         impl $type {
@@ -55,7 +55,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The rules of a job's runs; none for what is no job and says nothing of runs.
+    /// Parses the run policy. Returns `None` if the workload is not a job and has no `runs` table.
     pub fn runs(&mut self, kind: Kind, node: Option<&Node>, schedule: Option<&Schedule>) -> Option<Runs> {
         let mut runs = Runs::of(schedule);
         let Some(f) = self.nested("runs", node) else { return (kind == Kind::Job).then_some(runs) };

@@ -1,10 +1,10 @@
-//! What a user asks to run: the workload spec, after parsing and with every default filled in.
+//! The workload spec: a parsed project file with all defaults filled in.
 //!
-//! `optimus.toml` and JSON of the same shape are read by [`parse_toml`] and [`parse_json`]: unknown keys are
-//! refused with the nearest known one, and each error has its place. [`types`] are what comes out, what the control
-//! plane stores and what agents receive; they carry no default that depends on the reader. [`check`] holds what must
-//! be true of a spec wherever it comes from; the server runs it again on what clients send.
-//! [`fields`] documents every field once, for the reader, `optimus explain` and the template.
+//! [`parse_toml`] and [`parse_json`] read `optimus.toml` and JSON of the same shape. They reject unknown keys with a
+//! suggestion, and every error has a location. The result uses the [`types`] that the control plane stores and agents
+//! receive, which have no reader-dependent defaults. [`check`] validates a spec from any source, and the server runs it
+//! again on what clients send. [`fields`] documents every field once, for the parser, `optimus explain` and the
+//! template.
 
 pub mod backup;
 mod carry;
@@ -59,37 +59,38 @@ use std::path::PathBuf;
 use crate::environment::Unsaid;
 use crate::ids::Name;
 
-/// Longest project file.
+/// Maximum size of a project file.
 pub const FILE_MAX: usize = 256 << 10;
-/// Most errors told of one file.
+/// Maximum number of errors reported for one file.
 pub const ERRORS_MAX: usize = 20;
 
-/// What a reader knows beside the text.
+/// The inputs to parsing other than the file's text.
 #[derive(Debug, Clone)]
 pub struct Context {
-    /// The project of a file that names none; usually its directory's name.
+    /// The project to use if the file does not name one. Usually the name of its directory.
     pub default_project: Option<Name>,
-    /// Absolute directory relative paths start from.
+    /// The absolute directory against which relative paths are resolved.
     pub base_dir: PathBuf,
-    /// The environment asked for; unset: `dev`.
+    /// The environment to resolve the file for. Defaults to `dev`.
     pub environment: Option<Name>,
 }
 
-/// A file that was read.
+/// A parsed project file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     pub spec: ProjectSpec,
-    /// Odd but allowed.
+    /// Warnings that do not make the file invalid.
     pub warnings: Vec<String>,
-    /// Environments the file has overlays for.
+    /// The environments that have an overlay in the file.
     pub environments: Vec<Name>,
-    /// What workloads are built of, for those that are. Their plans hold what the file says and nothing else.
+    /// The source of each workload that has a build. Their plans contain only what the file specifies, without
+    /// detection.
     pub sources: BTreeMap<Name, BuildSource>,
-    /// What it leaves to the environment, by workload.
+    /// The fields that each workload inherits from the environment.
     pub unsaid: BTreeMap<Name, Unsaid>,
 }
 
-/// Reads an `optimus.toml`. Never panics, whatever the text.
+/// Parses an `optimus.toml`. Never panics on any input.
 pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Parsed, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     if text.len() > FILE_MAX {
@@ -99,7 +100,7 @@ pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Pars
     read::project(&root, context).map_err(failed)
 }
 
-/// Reads JSON of the same shape as `optimus.toml`; errors carry JSON pointers instead of lines.
+/// Parses JSON of the same shape as `optimus.toml`. Errors have JSON pointers instead of line numbers.
 pub fn parse_json(value: &serde_json::Value, context: &Context) -> Result<Parsed, SpecErrors> {
     let failed = |errors| SpecErrors::new("", "", errors);
     read::project(&node::from_json(value).map_err(failed)?, context).map_err(failed)

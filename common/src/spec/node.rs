@@ -1,7 +1,7 @@
-//! One tree for TOML and JSON, so that both are read by the same walker.
+//! A common value tree for TOML and JSON, so that one parser handles both.
 //!
-//! Depth, the size of a table and the number of values are bounded here: the walker recurses, looks for keys one after
-//! the other, and need not think of it.
+//! Nesting depth, table size and the total number of values are limited here. The parser can therefore recurse and
+//! search keys linearly.
 
 use std::ops::Range;
 
@@ -11,17 +11,17 @@ use toml::de::{DeTable, DeValue};
 use super::ERRORS_MAX;
 use super::error::SpecError;
 
-/// Deepest nesting of tables and lists. The format needs seven levels.
+/// Maximum nesting depth of tables and lists. The format needs seven levels.
 const DEPTH_MAX: usize = 16;
-/// Most keys of one table. More than any list of variables or labels may have.
+/// Maximum number of keys in a table. It exceeds the limits on variables and labels.
 const KEYS_MAX: usize = 2000;
-/// Most values of one document.
+/// Maximum number of values in a document.
 const VALUES_MAX: usize = 50_000;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
     pub value: Value,
-    /// Place in the source; JSON has none.
+    /// The location in the source. JSON has none.
     pub span: Option<Range<usize>>,
 }
 
@@ -29,27 +29,27 @@ pub struct Node {
 pub enum Value {
     Text(String),
     Integer(i64),
-    /// With its text: a variable keeps `1.10` as it was written.
+    /// Keeps the original text, so that a variable set to `1.10` is not changed to `1.1`.
     Float(f64, String),
     Bool(bool),
     List(Vec<Node>),
     Table(Vec<Entry>),
-    /// Something no field takes: a date, a null, a number beyond 64 bits.
+    /// A value that no field accepts: a date, a null, or a number that exceeds 64 bits.
     Other(&'static str),
 }
 
-/// A key with its value, in the order of the source.
+/// A table entry. Entries are kept in source order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
     pub key: String,
     pub key_span: Option<Range<usize>>,
     pub node: Node,
-    /// Set when an overlay gave it: the overlay's environment.
+    /// The environment whose overlay supplied this entry, if any.
     pub overlay: Option<String>,
 }
 
 impl Value {
-    /// What it is, for messages.
+    /// Describes the value's type, for error messages.
     pub fn kind(&self) -> &'static str {
         match self {
             Value::Text(_) => "text",
@@ -63,7 +63,8 @@ impl Value {
     }
 }
 
-/// Reads TOML 1.0. Syntax errors come alone: what stands beside one may have been read into the wrong table.
+/// Parses TOML 1.0. If there are syntax errors, only those are reported, because nearby values may have been parsed
+/// into the wrong table.
 pub fn from_toml(text: &str) -> Result<Node, Vec<SpecError>> {
     if let Some(at) = depth_fault(text) {
         return Err(vec![SpecError::new(Some(at..at + 1), format!("nested more than {DEPTH_MAX} deep"))]);
@@ -77,18 +78,18 @@ pub fn from_toml(text: &str) -> Result<Node, Vec<SpecError>> {
     Ok(Node { value, span: Some(table.span()) })
 }
 
-/// Reads JSON that has been parsed.
+/// Converts a parsed JSON value.
 pub fn from_json(value: &serde_json::Value) -> Result<Node, Vec<SpecError>> {
     Builder { values: 0 }.json(value, 0).map_err(|e| vec![e])
 }
 
-/// Counts what it builds.
+/// Builds the tree and counts its values.
 struct Builder {
     values: usize,
 }
 
 impl Builder {
-    /// Whether a table or list with so many values may be entered.
+    /// Checks the limits before entering a table or list of `len` values.
     fn enter(&mut self, len: usize, depth: usize, is_table: bool, span: Option<&Range<usize>>) -> Result<(), SpecError> {
         self.values = self.values.saturating_add(len);
         let fault = |message: String| Err(SpecError::new(span.cloned(), message));
@@ -107,7 +108,7 @@ impl Builder {
             let node = Node { value: self.toml_value(value, depth + 1, &key.span())?, span: Some(value.span()) };
             entries.push(Entry { key: key.get_ref().to_string(), key_span: Some(key.span()), node, overlay: None });
         }
-        // The parser sorts by key; people mean the order of the file.
+        // The TOML parser sorts by key. Restore the order of the file.
         entries.sort_by_key(|e: &Entry| e.key_span.as_ref().map_or(0, |s| s.start));
         Ok(Value::Table(entries))
     }
@@ -165,13 +166,13 @@ impl Builder {
     }
 }
 
-/// The first error of each line: the parser's later ones on it mostly follow from the first.
+/// Reports the first error on each line, since later ones are usually caused by it.
 fn syntax_errors(text: &str, errors: &[toml::de::Error]) -> Vec<SpecError> {
     let mut lines = std::collections::BTreeSet::new();
     let mut found = Vec::new();
     for error in errors {
         if found.len() > ERRORS_MAX {
-            break; // bounds the counting of lines too
+            break; // also bounds the cost of counting lines
         }
         let span = error.span().unwrap_or(0..0);
         let line = text.as_bytes()[..span.start.min(text.len())].iter().filter(|b| **b == b'\n').count();
@@ -182,7 +183,7 @@ fn syntax_errors(text: &str, errors: &[toml::de::Error]) -> Vec<SpecError> {
     found
 }
 
-/// A syntax error in words for those who do not know the grammar.
+/// Rewrites a TOML syntax error for users who do not know the grammar.
 fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
     let at = |range: Range<usize>| text.get(range).unwrap_or("");
     let here = at(span.clone());
@@ -225,7 +226,7 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
             if m.contains("inline table") { found.hint(hint) } else { found }
         }
         "recursion limit" => error(&format!("nested more than {DEPTH_MAX} deep")),
-        // The parser may name what it met and what it expected on lines of their own.
+        // The parser's message may span several lines.
         m => {
             let message = m.lines().map(str::trim).filter(|l| !l.is_empty()).collect::<Vec<_>>().join("; ");
             error(&format!("not valid TOML: {}", message.trim_end_matches(", expected nothing")))
@@ -233,10 +234,10 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
     }
 }
 
-/// The place of the first bracket or dotted key nested deeper than [`DEPTH_MAX`].
+/// Returns the position of the first bracket or dotted key nested deeper than [`DEPTH_MAX`].
 ///
-/// Each level costs the parser, and the release of its tree, stack; so this looks before anything is parsed. It
-/// knows strings and comments, and nothing else of TOML.
+/// Both parsing and dropping the tree use stack for each level, so this runs before parsing. It understands only TOML's
+/// strings and comments.
 fn depth_fault(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let (mut at, mut brackets, mut dots) = (0, 0usize, 0usize);
@@ -264,7 +265,7 @@ fn depth_fault(text: &str) -> Option<usize> {
     None
 }
 
-/// The index behind the string that starts at `at`.
+/// Returns the index just past the string that starts at `at`.
 fn string_end(bytes: &[u8], at: usize, quote: u8) -> usize {
     let long = bytes[at..].starts_with(&[quote; 3]);
     let mut at = at + if long { 3 } else { 1 };
@@ -276,7 +277,7 @@ fn string_end(bytes: &[u8], at: usize, quote: u8) -> usize {
             b if b == quote && bytes[at..].starts_with(&[quote; 3]) => {
                 at += 3;
                 let extra = bytes[at..].iter().take(2).take_while(|b| **b == quote).count();
-                return at + extra; // `""""` ends with a quote as its last character
+                return at + extra; // in `""""`, the first quote is part of the string
             }
             _ => at += 1,
         }

@@ -1,7 +1,7 @@
-//! Where a workload may run, and where it would rather: what the scheduler is asked.
+//! Placement rules for the scheduler: constraints, affinities, spread and device requests.
 //!
-//! Rules are written as one line each: `label.zone in a, b`. They are kept as lines too, so that what the API shows
-//! is what the file said; reading one never fails later than when the file is read.
+//! Each rule is one line, such as `label.zone in a, b`. Rules are also stored as lines, so the API shows what the file
+//! said. A rule that parsed in the file always parses later.
 //!
 //! ```text
 //! constraint  ATTRIBUTE OPERATOR VALUE      arch = amd64        label.ssd exists      kernel.version >= 5.10
@@ -22,70 +22,73 @@ use super::error::{nearest, printable};
 use crate::ids::Name;
 use crate::units::Bytes;
 
-/// The priority of a workload that states none. Copies may be displaced by those at least ten points above them.
+/// The default priority. A replica can be preempted by one whose priority is at least ten points higher.
 pub const PRIORITY: u8 = 50;
-/// Most rules of one kind.
+/// Maximum number of rules of one kind.
 pub const RULES_MAX: usize = 32;
-/// Longest rule.
+/// Maximum length of a rule.
 pub const RULE_MAX: usize = 512;
-/// Most memory a compiled pattern may take: patterns come from users.
+/// Maximum size of a compiled pattern, since patterns are user input.
 const PATTERN_SIZE_MAX: usize = 256 << 10;
 
-/// What a workload asks of the nodes it runs on, beside CPU, memory and ports.
+/// A workload's requirements for its nodes, other than CPU, memory and ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Placement {
-    /// Rules a node must meet, all of them: `arch = amd64`, `label.zone in a, b`, `kernel.version >= 5.10`.
+    /// Constraints that a node must all meet, such as `arch = amd64`, `label.zone in a, b` or `kernel.version >= 5.10`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub constraints: Vec<Constraint>,
-    /// Rules that make a node better or worse, each with a weight from -100 to 100: `+50 label.disk = ssd`.
+    /// Node preferences, each with a weight from -100 to 100, such as `+50 label.disk = ssd`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub affinity: Vec<Affinity>,
-    /// Workloads of the same project and environment to keep away from, where there is a choice.
+    /// Workloads in the same project and environment whose nodes should be avoided if possible.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anti_affinity: Vec<Name>,
-    /// Attributes whose values share the copies: evenly, or by percent: `label.zone a 70%, b 30%`.
+    /// Attributes to spread the replicas across, either evenly or by percentage: `label.zone a 70%, b 30%`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub spread: Vec<Spread>,
-    /// At most one copy on a node.
+    /// Place at most one replica on each node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distinct_hosts: bool,
-    /// Never two live copies of one place, on no two nodes. A copy ends when its node has no word of a server for
-    /// [`LEASE`](crate::lease::LEASE), and is replaced only after that.
+    /// Never run two replicas of the same slot at once, even on different nodes. A replica is killed when its node has
+    /// not reached a server for the lease time (8 s), and is replaced only after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The pool of nodes to run in. Unset: `default`.
+    /// The node pool to run in. Defaults to `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<Name>,
-    /// 0 to 100; higher ones are placed first and may displace lower ones.
+    /// The priority, from 0 to 100. Higher priorities are placed first and may preempt lower ones.
     #[serde(default = "usual_priority", skip_serializing_if = "is_usual_priority")]
     pub priority: u8,
     /// Disk reserved on the node.
     #[serde(default, skip_serializing_if = "no_bytes")]
     pub disk: Bytes,
-    /// Devices given to each copy alone: `2 nvidia/gpu where memory >= 16G`.
+    /// Devices to assign exclusively to each replica, such as `2 nvidia/gpu where memory >= 16G`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub devices: Vec<DeviceAsk>,
-    /// Devices a copy was given. Said to its agent; what a file says here is not heard.
+    /// The devices assigned to a replica. They are set only in the spec sent to its agent, and cannot be set in a
+    /// project file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
     pub given: Vec<GivenDevice>,
-    /// Volumes the copies use: they run on the node that holds them.
+    /// The volumes that the replicas use. Replicas run on the node that stores them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
-    /// Those of them that several copies may use at a time. Any other has one service's copy on it, and the next waits for its end.
+    /// The volumes that several replicas may use at once. Any other volume is used by one service replica at a time,
+    /// and the next replica waits for it to exit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared: Vec<Name>,
-    /// How large volumes may grow. From nine tenths on it is told; a file system with project quotas also refuses what is beyond.
+    /// The size limit of each volume. A warning is raised at 90%. A file system with project quotas also enforces the
+    /// limit.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<Name, Bytes>,
-    /// Where the copies see volumes; one that is not here is told of by `OPTIMUS_VOLUME_NAME` only.
+    /// The mount paths of volumes. A volume that is not listed is available only through `OPTIMUS_VOLUME_NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<VolumeMount>,
-    /// Architectures it was built for; empty: any.
+    /// The supported architectures. If empty, any architecture is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arch: Vec<String>,
 }
@@ -124,23 +127,23 @@ impl Default for Placement {
 }
 
 impl Placement {
-    /// Nothing is asked.
+    /// Returns whether all placement settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == Placement::default()
     }
 }
 
-/// What a rule looks at.
+/// The node attribute that a rule tests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attribute {
-    /// `label.zone`: given by whoever runs the node.
+    /// A label set by the node's operator, such as `label.zone`.
     Label(String),
-    /// `attr.kernel.version`, or `kernel.version` for short: found out by the agent.
+    /// An attribute detected by the agent, such as `attr.kernel.version`, or `kernel.version` for short.
     Attr(String),
     Node(NodeField),
 }
 
-/// What every node has.
+/// A built-in field that every node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeField {
     Arch,
@@ -166,11 +169,11 @@ const NODE_FIELDS: [(&str, NodeField); 9] = [
     ("disk", NodeField::Disk),
 ];
 
-/// First words of what agents find out, so that `attr.` may be left out before them.
+/// The prefixes of detected attributes, before which `attr.` may be omitted.
 const FOUND_OUT: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
 
 impl Attribute {
-    /// Whether two nodes of one class may differ in it.
+    /// Returns whether the attribute can differ between nodes of the same class.
     pub fn is_own(&self) -> bool {
         match self {
             Attribute::Node(field) => matches!(field, NodeField::Name | NodeField::Id | NodeField::Address),
@@ -224,21 +227,21 @@ impl fmt::Display for Attribute {
     }
 }
 
-/// How a value is judged.
+/// A predicate on an attribute's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Test {
     Equal(String),
     NotEqual(String),
-    /// Compared as versions: part by part, numbers as numbers. A size such as `16G` counts in bytes.
+    /// Compares as versions, numerically by component. A size such as `16G` is compared in bytes.
     Compare(Order, String),
-    /// Any part of it matches the pattern (ASCII); `^` and `$` bind it to the ends.
+    /// The ASCII regular expression matches any part of the value. Use `^` and `$` to anchor it.
     Matches(String),
     DoesNotMatch(String),
     In(Vec<String>),
     NotIn(Vec<String>),
-    /// The value is a list parted by commas that holds all of these.
+    /// The value is a comma-separated list that contains all of these items.
     Contains(Vec<String>),
-    /// All hold: `version >= 1.2, < 2`.
+    /// All comparisons hold, as in `version >= 1.2, < 2`.
     Version(Vec<(Order, String)>),
     Exists,
     NotExists,
@@ -271,7 +274,7 @@ impl Order {
     }
 }
 
-/// The numbers a version or a size begins with; none when it begins with no number.
+/// Parses the leading numbers of a version or size. Returns `None` if the text does not start with a number.
 fn quantity(text: &str) -> Option<Vec<u64>> {
     let text = text.trim();
     if text.ends_with(['K', 'M', 'G', 'T'])
@@ -287,13 +290,13 @@ fn quantity(text: &str) -> Option<Vec<u64>> {
         }
         parts.push(part[..digits].parse().ok()?);
         if digits < part.len() {
-            break; // `0-23-amd64`: what follows names a build
+            break; // in `0-23-amd64`, the rest is a build suffix
         }
     }
     (!parts.is_empty()).then_some(parts)
 }
 
-/// Compares as versions; unset when one of them begins with no number.
+/// Compares two versions. Returns `None` if either does not start with a number.
 fn compare(one: &str, other: &str) -> Option<Ordering> {
     let (one, other) = (quantity(one)?, quantity(other)?);
     let parts = one.len().max(other.len());
@@ -301,7 +304,7 @@ fn compare(one: &str, other: &str) -> Option<Ordering> {
     Some((0..parts).map(|n| at(&one, n).cmp(&at(&other, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
 }
 
-/// ASCII only, so that every server agrees whatever tables it was built with.
+/// Compiles a pattern as ASCII only, so that all servers agree regardless of their Unicode tables.
 fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
     regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(PATTERN_SIZE_MAX).build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => "the pattern is too large".to_owned(),
@@ -310,7 +313,7 @@ fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
 }
 
 impl Test {
-    /// Whether a value passes; unset: the node does not have it.
+    /// Evaluates the predicate. `None` means that the node does not have the attribute.
     pub fn holds(&self, value: Option<&str>) -> bool {
         let is = |wanted: &String| value == Some(wanted.as_str());
         let matches = |text: &str| value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())));
@@ -331,7 +334,7 @@ impl Test {
     }
 }
 
-/// A rule over one attribute. Reads from and writes to its line.
+/// A rule on one node attribute. It is serialized as its text form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Constraint {
@@ -339,7 +342,7 @@ pub struct Constraint {
     pub test: Test,
 }
 
-/// A constraint that is wished for; the weight is from -100 to 100, never 0.
+/// A soft constraint. The weight is from -100 to 100 and is never 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Affinity {
@@ -347,45 +350,46 @@ pub struct Affinity {
     pub rule: Constraint,
 }
 
-/// An attribute over whose values the copies are spread.
+/// An attribute across whose values the replicas are spread.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Spread {
     pub attribute: Attribute,
-    /// Percent by value, 100 at most together; what is left is shared by all other values. Empty: all alike.
+    /// The target percentage per value, at most 100 in total. All other values share the remainder. If empty, replicas
+    /// are spread evenly.
     pub targets: Vec<(String, u8)>,
 }
 
-/// Devices a copy gets for itself.
+/// A request for devices to assign exclusively to each replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DeviceAsk {
     pub count: u32,
     /// `gpu`, `nvidia/gpu` or `nvidia/gpu/a100`.
     pub kind: String,
-    /// Over the attributes of the devices.
+    /// Conditions on the devices' attributes.
     pub rules: Vec<(String, Test)>,
 }
 
-/// A device of the node that a copy has for itself.
+/// A device assigned exclusively to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GivenDevice {
-    /// `nvidia/gpu/a100`
+    /// The device type, for example `nvidia/gpu/a100`.
     pub kind: String,
     pub id: String,
 }
 
-/// Where a volume is seen.
+/// The path at which a volume is mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeMount {
     /// One of `volumes`.
     pub volume: Name,
-    /// Absolute; made on the node if it is missing, to mount on.
+    /// An absolute path. The mount point is created on the node if it is missing.
     pub path: String,
 }
 
-/// One of `volumes` as it is written: `data`, `data 10G`, `data at /var/lib/shop`, `shared data 10G at /var/lib/shop`.
+/// An entry of `volumes`, such as `data`, `data 10G`, `data at /var/lib/shop` or `shared data 10G at /var/lib/shop`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VolumeUse {
     pub name: Name,
@@ -410,7 +414,7 @@ impl FromStr for VolumeUse {
     }
 }
 
-/// Why a volume cannot be seen at a path; unset: it can.
+/// Returns the reason why a volume cannot be mounted at `path`, if any.
 pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
     const KERNELS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
@@ -425,7 +429,7 @@ pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
     }
 }
 
-/// What is wrong with a rule, and what to write instead.
+/// An error from parsing a rule, with an optional hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RuleError {
@@ -443,7 +447,7 @@ impl RuleError {
     }
 }
 
-/// Splits off the name a rule begins with.
+/// Splits a rule into its leading name and the rest.
 fn name_of(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "._-/".contains(c))).unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
@@ -469,7 +473,7 @@ fn listed(text: &str) -> Result<Vec<String>, RuleError> {
 
 const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
 
-/// Reads `OPERATOR VALUE`.
+/// Parses `OPERATOR VALUE`.
 fn test(of: &str, text: &str) -> Result<Test, RuleError> {
     let shown = printable(of);
     let wanted = |value: &str, sign: &str| match value.trim() {
@@ -678,7 +682,7 @@ impl fmt::Display for DeviceAsk {
     }
 }
 
-/// A rule is stored as its line.
+/// Implements the string conversions that serialize a rule as its text form.
 macro_rules! as_line {
     ($($rule:ty),+) => {$(
         impl TryFrom<String> for $rule {
@@ -696,7 +700,7 @@ macro_rules! as_line {
 }
 as_line!(Constraint, Affinity, Spread, DeviceAsk);
 
-/// One name for each architecture, whatever it is called elsewhere.
+/// Normalizes the aliases of an architecture to one name.
 pub fn architecture(text: &str) -> &str {
     match text {
         "x86_64" | "x64" | "x86-64" => "amd64",

@@ -1,3 +1,5 @@
+//! Tests for parsing and evaluating placement rules.
+
 #![allow(clippy::unwrap_used)]
 use super::*;
 

@@ -1,6 +1,6 @@
-//! Walks the tree of a project file: finds the workloads, lays overlays over them, reads each field.
+//! Parses the value tree of a project file: finds the workloads, applies overlays and reads each field.
 //!
-//! All errors are collected; a field that cannot be read gets its default, so that the rest is still looked at.
+//! All errors are collected. An invalid field gets its default value, so that the rest can still be checked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,16 +19,16 @@ use crate::units::{Bytes, Millicores};
 
 const DEFAULT_ENVIRONMENT: &str = "dev";
 const KINDS: [(&str, Kind); 3] = [("service", Kind::Service), ("job", Kind::Job), ("daemon", Kind::Daemon)];
-/// How long a copy without a readiness check must stay up before it counts.
+/// How long a replica without a readiness check must stay up to count as ready.
 const MIN_READY_UNCHECKED: Span = Span::secs(1);
-/// Most workloads of one file.
+/// Maximum number of workloads in a file.
 const WORKLOADS_MAX: usize = 200;
-/// Most overlays of one file; each costs reading it once more.
+/// Maximum number of overlays in a file. Each one costs another parse.
 const ENVIRONMENTS_MAX: usize = 32;
-/// Most errors collected; a little more than are told.
+/// Maximum number of errors to collect. This is more than are reported.
 const ERRORS_KEPT: usize = 1000;
 
-/// Reads a whole file.
+/// Parses a whole project file.
 pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>> {
     let mut reader = Reader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
     let parsed = reader.project(root);
@@ -43,17 +43,18 @@ pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>>
     }
 }
 
+/// Parser state: the errors so far, and the path of the value being read.
 pub(super) struct Reader<'a> {
     pub context: &'a Context,
     pub errors: Vec<SpecError>,
     path: Vec<String>,
-    /// How much of `path` leads to the workload being read.
+    /// The length of the prefix of `path` that leads to the current workload.
     base: usize,
-    /// What the workload read last is built of.
+    /// The build source of the most recently read workload.
     source: Option<BuildSource>,
 }
 
-/// A table being read: which keys were asked for is which are known.
+/// The entries of a table, for lookup by key.
 pub(super) struct Fields<'n> {
     pub entries: &'n [Entry],
 }
@@ -70,20 +71,20 @@ impl Reader<'_> {
         error.path = self.path.iter().cloned().chain(key.map(str::to_owned)).collect();
         let at = self.errors.len();
         if at >= ERRORS_KEPT {
-            self.errors.truncate(at - 1); // keeps the bound; this many are never told
+            self.errors.truncate(at - 1); // stay within the limit; this many are never reported
         }
         self.errors.push(error);
         let last = self.errors.len() - 1;
         &mut self.errors[last]
     }
 
-    /// A key as people name it: `health.interval`.
+    /// Returns the dotted name of `key` for messages, such as `health.interval`.
     pub fn label(&self, key: &str) -> String {
         let keys = self.path.iter().skip(self.base).map(String::as_str).chain([key]);
         keys.map(printable).collect::<Vec<_>>().join(".")
     }
 
-    /// Runs `read` with a key on the path.
+    /// Runs `read` with `key` pushed onto the path.
     pub fn within<T>(&mut self, key: &str, read: impl FnOnce(&mut Self) -> T) -> T {
         self.path.push(key.to_owned());
         let value = read(self);
@@ -151,7 +152,7 @@ impl Reader<'_> {
             }
             workloads.insert(name, spec);
         }
-        // A circle is told once, of its first workload.
+        // Report a dependency cycle only once, for its first workload.
         if let Some(message) = workloads.keys().find_map(|name| circle(&workloads, name)) {
             self.error(&root.span, Some("after"), message);
         }
@@ -160,14 +161,14 @@ impl Reader<'_> {
             self.error(&section.and_then(|e| e.key_span.clone()), None, "the file holds no workload").hint =
                 Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
         }
-        // A mistake in another environment's overlay must not wait for the day it is deployed to.
+        // Check the other overlays too, so that a mistake is found before that environment is deployed.
         for (name, overlay) in overlays.iter().filter(|(name, _)| *name != environment) {
             read(self, Some((name, overlay)));
         }
         Some(Parsed { spec: ProjectSpec { project: project?, environment, workloads }, warnings: notes, environments, sources, unsaid })
     }
 
-    /// An environment the file does not know, next to ones it does, may be a slip.
+    /// Warns if the file has overlays but none for the requested environment, which may be a typo.
     fn doubts(&self, asked: &Name, known: &[Name]) -> Vec<String> {
         let names: Vec<&str> = known.iter().map(Name::as_str).collect();
         if names.is_empty() || asked.as_str() == DEFAULT_ENVIRONMENT || known.contains(asked) {
@@ -177,7 +178,7 @@ impl Reader<'_> {
         vec![format!("the file says nothing of the environment `{asked}`, so its base applies{near}")]
     }
 
-    /// The tables below `env`, by environment.
+    /// Returns the overlay tables under `env`, by environment.
     fn overlays<'n>(&mut self, top: &Fields<'n>) -> Vec<(Name, &'n [Entry])> {
         let Some(Node { value: Value::Table(entries), .. }) = top.get("env") else { return Vec::new() };
         let mut found = Vec::new();
@@ -198,7 +199,7 @@ impl Reader<'_> {
         found
     }
 
-    /// One workload whose fields are at the top of the file.
+    /// Finds the workload of a flat file, whose fields are at the top level.
     fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<Found> {
         let Some(name) = entries.iter().find(|e| e.key == "name") else {
             let top = Some(0..0);
@@ -216,7 +217,7 @@ impl Reader<'_> {
             known.extend(KINDS.map(|(kind, _)| kind));
             let before = self.errors.len();
             self.unknown(entries, &known, "");
-            // A section's name written wrongly says more than that `name` is missing.
+            // A misspelt section name is a more useful error than the missing `name`.
             let a_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
             if self.errors.len() == before || !entries.iter().any(a_section) {
                 let top = entries[0].key_span.clone();
@@ -240,7 +241,7 @@ impl Reader<'_> {
         name.map(|name| Found { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
     }
 
-    /// `[service.NAME]`, `[job.NAME]`, `[daemon.NAME]`.
+    /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
     fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<Found> {
         let known = ["service", "job", "daemon", "project", "env"];
         let fields = fields::below("");
@@ -344,7 +345,7 @@ impl Reader<'_> {
         found
     }
 
-    /// Refuses keys that are not known, each with the nearest that is.
+    /// Reports each unknown key, with a suggestion.
     pub fn unknown(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
             let near = meant(entry, known).map(|k| format!("did you mean `{k}`?"));
@@ -381,7 +382,7 @@ impl Reader<'_> {
         };
         let liveness = f.get("liveness").and_then(|node| self.probe("liveness", node));
         let (memory_request, memory_limit) = f.get("memory").and_then(|n| self.memory(n)).unwrap_or((Bytes::mib(128), Bytes::mib(128)));
-        // With nothing that says it is ready, a copy proves itself by staying up.
+        // Without a readiness check, a replica shows that it is healthy by staying up.
         let min_ready = if readiness.is_some() { Span(0) } else { MIN_READY_UNCHECKED };
         let mut update = self.update(f.get("update"), min_ready);
         update.after = self.after(f.get("after"));
@@ -390,12 +391,12 @@ impl Reader<'_> {
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
         let spec = WorkloadSpec {
             kind,
-            // An image that cannot be read was refused above.
+            // An invalid image was already reported above.
             driver: driver.unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::of("?"))) } else { Driver::Process }),
             run: run.unwrap_or(Run::Argv(vec!["?".into()])),
             artifact: None,
             dir: match f.get("dir") {
-                _ if makes_image => None, // `dir` is where its source is
+                _ if makes_image => None, // `dir` is the build's source directory
                 Some(node) if in_container => self.text("dir", node),
                 None if in_container => None,
                 node => Some(self.dir(node)),
@@ -428,7 +429,8 @@ impl Reader<'_> {
             build,
             backup: f.get("backup").and_then(|n| self.backup(n)),
         };
-        // Rules between fields. One about a field that was refused above would be told of a value nobody wrote.
+        // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
+        // not write.
         let depth = self.path.len();
         let refused: Vec<String> = self.errors[before..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
         let is_refused = |key: &str| refused.iter().any(|r| r == key);
@@ -441,7 +443,7 @@ impl Reader<'_> {
             }
         }
         for error in &mut self.errors[before..] {
-            // What an overlay gave stands below `env`.
+            // Errors in values from an overlay have paths under `env`.
             let from =
                 entries.iter().find(|e| Some(&e.key) == error.path.get(depth)).and_then(|e| below_overlay(e, error.path.get(depth + 1)));
             if let Some(env) = from {
@@ -453,22 +455,22 @@ impl Reader<'_> {
     }
 }
 
-/// A workload of the file, before its fields are read.
+/// A workload found in the file, before its fields are parsed.
 struct Found {
     kind: Kind,
     name: Name,
-    /// Its fields, with the overlay laid over.
+    /// The workload's fields, with the overlay applied.
     entries: Vec<Entry>,
-    /// Place of its name.
+    /// The location of the workload's name.
     span: Option<Range<usize>>,
-    /// Path of its table.
+    /// The path of the workload's table.
     path: Vec<String>,
 }
 
-/// What may be written as one thing or as several; the rules know the second word only.
+/// Keys that have a singular and a plural form. Validation uses only the plural.
 const ONE_OR_MORE: [[&str; 2]; 2] = [["port", "ports"], ["volume", "volumes"]];
 
-/// The deepest part of a field's path that the file has.
+/// Returns the location of the deepest part of a field's path that exists in the file.
 fn place(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
     let (key, rest) = field.split_first()?;
     let one = ONE_OR_MORE.iter().find(|[_, more]| key.as_str() == *more).map(|[one, _]| *one);
@@ -479,12 +481,12 @@ fn place(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usiz
         (Value::List(items), [at]) => at.parse::<usize>().ok().and_then(|at| items.get(at)?.span.clone()),
         _ => None,
     };
-    // The value of a table may begin at its header; its key is what people look for.
+    // A table's span may start at its header, so point at its key.
     let own = if matches!(entry.node.value, Value::Table(_)) { entry.key_span.clone() } else { entry.node.span.clone() };
     deeper.or(own)
 }
 
-/// The environment whose overlay gave an entry, or the key below it.
+/// Returns the environment whose overlay supplied an entry or its child key `below`.
 fn below_overlay(entry: &Entry, below: Option<&String>) -> Option<String> {
     let inner = match &entry.node.value {
         Value::Table(entries) => entries.iter().find(|e| Some(&e.key) == below).and_then(|e| e.overlay.clone()),
@@ -493,13 +495,13 @@ fn below_overlay(entry: &Entry, below: Option<&String>) -> Option<String> {
     inner.or_else(|| entry.overlay.clone())
 }
 
-/// Tables whose entries an overlay adds to; all other fields it replaces.
+/// The tables that an overlay merges into. It replaces all other fields.
 const MERGED: [&str; 3] = ["env", "labels", "files"];
 
 fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);
     let mut out = base.to_vec();
-    // `port` over `ports`, and the other way round, replaces as well. An overlay with both keeps both, to be refused.
+    // `port` and `ports` replace each other. An overlay with both keeps both, so that it is rejected later.
     for words in ONE_OR_MORE {
         let is_it = |e: &Entry| words.contains(&e.key.as_str());
         if over.iter().any(is_it) {
@@ -528,12 +530,12 @@ fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     out
 }
 
-/// `secrets = "all"`: which there are only the environment can say.
+/// Returns whether the value is `secrets = "all"`, which only the environment can expand.
 fn is_all(secrets: &Node) -> bool {
     matches!(&secrets.value, Value::Text(word) if word == "all")
 }
 
-/// In a flat file `env` holds variables and overlays; a variable is never a table.
+/// Removes the overlays from a flat file's `env`, which also holds variables. Only overlays are tables.
 fn without_overlays(entry: &Entry) -> Entry {
     let mut entry = entry.clone();
     if entry.key == "env"

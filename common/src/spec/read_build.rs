@@ -1,4 +1,4 @@
-//! Reads `build`: how what runs is made of its source.
+//! Parses the `build` field of a workload.
 
 use std::path::PathBuf;
 
@@ -8,26 +8,26 @@ use super::read::{Fields, Reader};
 use super::types::Run;
 use crate::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 
-/// The source of a workload that is built, and what its file leaves to be found out.
+/// The source directory of a workload's build, and which settings are left to detection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuildSource {
-    /// Absolute path on the machine the file is on.
+    /// The absolute path on the machine that has the project file.
     pub dir: PathBuf,
-    /// The fields of `build` that were written. The others are as detection finds them.
+    /// The `build` fields that the file sets. Detection supplies the others.
     pub given: Vec<String>,
-    /// Whether anything is left to detection.
+    /// Whether any settings are left to detection.
     pub detect: bool,
 }
 
 impl BuildSource {
-    /// Whether the plan says what is to be done: then detection may fail.
+    /// Returns whether the file gives explicit build instructions, in which case detection is allowed to fail.
     pub fn says_how(&self) -> bool {
         !self.detect || self.given.iter().any(|field| field == "steps")
     }
 }
 
 impl Reader<'_> {
-    /// The plan as it is written, and its source. `dir` is where that is.
+    /// Parses the build plan as written, and its source directory from `dir`.
     pub(super) fn build(&mut self, f: &Fields<'_>) -> Option<(BuildPlan, BuildSource)> {
         let node = f.get("build")?;
         if f.get("image").is_some() {
@@ -39,7 +39,7 @@ impl Reader<'_> {
         let mut source = BuildSource { dir: PathBuf::from(self.dir(f.get("dir"))), given: vec![], detect: true };
         match &node.value {
             Value::Text(word) if word == "auto" => {}
-            Value::Bool(false) => return None, // said in an overlay
+            Value::Bool(false) => return None, // an overlay disables the build
             Value::Text(_) | Value::List(_) => {
                 plan.steps = self.commands("build", node);
                 source.given.push("steps".into());
@@ -64,7 +64,7 @@ impl Reader<'_> {
         plan.dockerfile = f.get("dockerfile").and_then(|n| self.text("dockerfile", n));
         plan.tools = f.get("tools").map(|n| self.tools(n)).unwrap_or_default();
         plan.env = f.get("env").map(|n| self.texts("env", n)).unwrap_or_default();
-        // What there is to keep, detection knows.
+        // Only detection defines caches. The file can only disable them.
         if let Some(node) = f.get("caches").filter(|node| !matches!(node.value, Value::Bool(false))) {
             self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint = Some("leave it out to keep them".into());
         }
@@ -75,7 +75,7 @@ impl Reader<'_> {
         plan.memory = f.get("memory").and_then(|n| self.size("memory", n)).unwrap_or(plan.memory);
     }
 
-    /// One command line, or a list of them. Unlike `run`, a list is not one command's words.
+    /// Parses one command line or a list of them. Unlike in `run`, a list holds separate commands.
     fn commands(&mut self, key: &str, node: &Node) -> Vec<Step> {
         let runs: Vec<Run> = match &node.value {
             Value::List(items) => {
@@ -89,7 +89,7 @@ impl Reader<'_> {
         runs.into_iter().enumerate().map(|(n, run)| Step { name: name(n), run, fills: None }).collect()
     }
 
-    /// `python >= 3.11, < 3.13`
+    /// Parses tool requirements such as `python >= 3.11, < 3.13`.
     fn tools(&mut self, node: &Node) -> Vec<Tool> {
         let mut tools = Vec::new();
         for (n, text) in self.list("tools", node).into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Reads what a workload asks of its nodes.
+//! Parses the placement fields of a workload.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use super::read::{Fields, Reader};
 use super::values::example;
 use crate::ids::Name;
 
-/// Architectures we know the names of.
+/// The known architecture names.
 const ARCHITECTURES: [&str; 8] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x", "loongarch64"];
 
 impl Reader<'_> {
@@ -38,7 +38,7 @@ impl Reader<'_> {
         }
     }
 
-    /// `volume` for one, `volumes` for several.
+    /// Parses `volume` (one entry) or `volumes` (several).
     fn volumes(&mut self, f: &Fields<'_>) -> Vec<VolumeUse> {
         match (f.get("volume"), f.get("volumes")) {
             (Some(_), Some(node)) => {
@@ -54,7 +54,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A line, or a table of what a line says.
+    /// Parses a volume entry in its text or table form.
     fn volume(&mut self, key: &str, node: &Node) -> Option<VolumeUse> {
         let Value::Table(entries) = &node.value else {
             let text = self.text(key, node)?;
@@ -91,7 +91,7 @@ impl Reader<'_> {
         false
     }
 
-    /// The texts of a list; one text stands for a list of it.
+    /// Returns the strings in a list. A single string is treated as a list of one.
     fn lines<'n>(&mut self, key: &str, f: &Fields<'n>) -> Vec<(&'n Node, String, String)> {
         let Some(node) = f.get(key) else { return vec![] };
         let items: Vec<(String, &Node)> = match &node.value {

@@ -1,10 +1,10 @@
-//! What a key that is not known was meant to be.
+//! Suggestions for unknown keys in a project file.
 
 use super::error::nearest;
 use super::fields;
 use super::node::{Entry, Value};
 
-/// Words of other tools, and what is meant here.
+/// Keys used by other tools, and their equivalents in a project file.
 const ELSEWHERE: &[(&str, &str)] = &[
     ("command", "run"),
     ("cmd", "run"),
@@ -52,7 +52,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("task", "job"),
 ];
 
-/// The known key that an unknown one stands for.
+/// Returns the known key that an unknown key most likely means.
 pub(super) fn meant<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     let key = entry.key.as_str();
     let here = |field: &str| known.iter().copied().find(|k| *k == field);
@@ -67,7 +67,7 @@ pub(super) fn meant<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     section().or_else(|| alias(key)).or_else(|| nearest(key, known)).or_else(|| alias(nearest(key, &elsewhere)?)).or_else(begins)
 }
 
-/// Where a key that is not known here belongs.
+/// Returns a hint for a key that is valid in another part of the file.
 pub(super) fn elsewhere(key: &str, inside: &str) -> Option<String> {
     match key {
         "name" if inside.is_empty() => return Some("a section is named by its header; only a flat file has `name`, at its top".into()),

@@ -1,10 +1,11 @@
-//! The file `optimus init` writes.
+//! The project file template that `optimus init` writes.
 
 use std::fmt::Write as _;
 
 use super::fields::FIELDS;
 
-/// A commented `optimus.toml` to start from. Every field is in it; those not needed at first are comments.
+/// Returns a commented starter `optimus.toml`. It lists every field, and comments out those that are not needed at
+/// first.
 pub fn template() -> String {
     let mut text = "# A project file of Optimus. `optimus explain FIELD` tells more of each field, `optimus validate` checks the file.\n\n\
          name = \"app\"\n\

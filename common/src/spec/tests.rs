@@ -1,3 +1,5 @@
+//! Tests for parsing and validating project files.
+
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::time::Span;
@@ -56,7 +58,7 @@ fn an_overlay_replaces_fields_and_merges_tables() {
     let env: Vec<_> = one(&prod).env.iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(env, ["A=1", "B=3", "C=true"]);
     assert_eq!(prod.environments, [Name::new("prod").unwrap()]);
-    // Flat: variables and overlays live under the same word.
+    // In a flat file, variables and overlays are both under `env`.
     let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\ncopies = 4\n[env.prod.env]\nA = \"2\"\n";
     let prod = parse_toml("f", flat, &context).unwrap();
     assert_eq!((one(&prod).copies, one(&prod).env["A"].as_str()), (Some(4), "2"));
@@ -113,7 +115,7 @@ fn when_backups_are_made_a_priority_and_reserved_disk_change_as_a_copy_runs() {
     for more in ["priority = 80", "disk = \"10G\"", "backup = { schedule = \"0 3 * * *\", keep = { last = 3 } }"] {
         assert!(!of("").must_restart_for(&of(more)) && !of(more).must_restart_for(&of("")), "{more}");
     }
-    // The log of a database is kept from the start of a copy on.
+    // WAL archiving is set up when a replica starts, so enabling it needs a restart.
     let followed = |more: &str| of(&format!("backup = {{ continuous = \"sqlite\"{more} }}"));
     assert!(of("").must_restart_for(&followed("")));
     assert!(!followed("").must_restart_for(&followed(", schedule = \"0 3 * * *\"")));
@@ -164,7 +166,7 @@ fn every_field_is_documented_and_its_example_is_read() {
             text.push_str("ports = { admin = 9000 }\n");
         }
         if field.name.starts_with("container") {
-            text.push_str("image = \"app:1\"\n"); // of which it says more
+            text.push_str("image = \"app:1\"\n"); // `container` requires an image
         }
         good(&format!("{text}{}\n", field.example));
     }
@@ -206,7 +208,7 @@ mod properties {
     use proptest::strategy::Strategy;
     use proptest::{collection, sample};
 
-    /// Pieces that get a document past the first checks.
+    /// Fragments that help a generated document pass the first checks.
     const PIECES: &[&str] = &[
         "name = ",
         "\"web\"",
@@ -254,7 +256,7 @@ mod properties {
         "\"SIGTERM\"\n",
     ];
 
-    /// Values that fit some field, mostly.
+    /// Generates values that are mostly valid for some field.
     fn value() -> impl Strategy<Value = serde_json::Value> {
         let plain = prop_oneof![
             sample::select(
@@ -275,7 +277,7 @@ mod properties {
         collection::btree_map(sample::select(inner).prop_map(str::to_owned), value, 0..4).prop_map(|map| serde_json::json!(map))
     }
 
-    /// Fields with values: flat, in sections, with an overlay.
+    /// Generates flat or sectioned documents, with or without an overlay.
     fn document() -> impl Strategy<Value = serde_json::Value> {
         let names: Vec<&str> = fields::below("").into_iter().filter(|n| *n != "name" && *n != "project").chain(["memroy"]).collect();
         let fields = || collection::btree_map(sample::select(names.clone()).prop_map(str::to_owned), value(), 0..6);
@@ -326,7 +328,7 @@ mod properties {
                     prop_assert_eq!(serde_json::from_str::<ProjectSpec>(&stored).unwrap(), toml.spec);
                 }
                 (Err(toml), Err(json)) => {
-                    // In the order of their places, which JSON has not; what is told, and of what, is the same.
+                    // Errors are sorted by location, which JSON lacks. Compare only their paths and messages.
                     let told = |errors: &SpecErrors| {
                         let mut all: Vec<_> = errors.errors.iter().map(|e| (e.pointer(), e.message.clone())).collect();
                         all.sort();
@@ -354,7 +356,7 @@ fn deep_documents_are_refused_before_they_cost_stack() {
     let header = format!("[{}a]\nb = 1\n", "a.".repeat(100_000));
     let inline = format!("{}1{}\n", "a={".repeat(5_000), "}".repeat(5_000));
     let lists = format!("a = {}{}\n", "[".repeat(5_000), "]".repeat(5_000));
-    // Each of the two within the parser's own bound, their product not.
+    // Each kind of nesting is within the parser's own limit, but their product is not.
     let steps = "a.".repeat(70);
     let both = format!("[{steps}a]\n{}{}", format!("{steps}a={{").repeat(70), "}".repeat(70));
     for text in [dotted, header, inline, lists, both] {
@@ -365,7 +367,7 @@ fn deep_documents_are_refused_before_they_cost_stack() {
 #[test]
 fn large_tables_are_refused_before_they_cost_time() {
     let keys = |n: usize| (0..n).map(|i| format!("k{i}=1\n")).collect::<String>();
-    // Laying one over the other would compare each key with each.
+    // Merging the overlay would be quadratic in the number of keys.
     assert!(bad(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("a table of 13003 keys"));
     let list = format!("name=\"w\"\nrun=[{}]\n", "\"\",".repeat(60_000));
     assert!(bad(&list).contains("more than 50000 values"));
@@ -454,7 +456,7 @@ fn every_line_the_template_offers_is_valid_when_it_is_taken() {
         .filter(|l| l.split_once(" = ").is_some_and(|(k, _)| field(k).is_some()))
         .collect();
     assert!(offered.len() > 12, "{offered:?}");
-    // Variables and an overlay, both as the template offers them, do not exclude each other.
+    // The template's variables and its overlay can be enabled together.
     let both: String = text
         .lines()
         .map(|l| match l.strip_prefix("# ") {

@@ -23,26 +23,26 @@ use crate::units::{Bytes, Millicores};
 pub struct WorkloadSpec {
     pub kind: Kind,
     pub driver: Driver,
-    /// What to start.
+    /// The command to start.
     pub run: Run,
-    /// The artifact it runs from. Each copy has a directory of its own with what is in it.
+    /// The artifact to run from. Each replica gets its own directory with the artifact's contents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<Digest>,
-    /// Working directory: an absolute path on the node, or in the container. With an artifact: a path in it. Unset: the
-    /// image's own, or the top of the artifact.
+    /// The working directory: an absolute path on the node or in the container, or a path inside the artifact. Defaults
+    /// to the image's working directory or the root of the artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// Environment of the process, beside what the agent sets (`PORT`, `OPTIMUS_*`).
+    /// Environment variables, in addition to those that the agent sets (`PORT`, `OPTIMUS_*`).
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Host user to run as; in a container, one of its users or `UID:GID`. Unset: the node's default for workloads, or the
-    /// image's own.
+    /// The user to run as. In a container, this is a user of the image or `UID:GID`. Defaults to the node's workload
+    /// user or the image's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// How many copies. Unset: the number the server holds stays (1 at the first deploy).
+    /// The number of replicas. If unset, the current number is kept, starting at 1 for a new workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
-    /// Ports by name, in the order of the file; the first is `PORT`.
+    /// The named ports, in file order. The first one is passed as `PORT`.
     #[serde(default)]
     pub ports: Vec<Port>,
     pub resources: Resources,
@@ -54,48 +54,50 @@ pub struct WorkloadSpec {
     /// Names of secrets given to the process as environment variables.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// Their values, in what the agent of a copy receives. Nobody else is told; what a file says here is refused.
+    /// The secrets' values. They are set only in the spec sent to the replica's agent, and are rejected in a project
+    /// file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(ignore)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret_values: BTreeMap<String, SecretValue>,
-    /// What its agent does inside a copy beside starting it.
+    /// Runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
     #[serde(default, skip_serializing_if = "Inside::is_default")]
     pub inside: Inside,
-    /// Free labels, for people and filters.
+    /// Arbitrary labels, for display and filtering.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Where it may run, and where it would rather.
+    /// The placement constraints and preferences.
     #[serde(default, skip_serializing_if = "Placement::is_default")]
     pub placement: Placement,
-    /// When a job runs by itself.
+    /// The schedule of a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// Longest run of a job.
+    /// The timeout for one attempt of a job run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Span>,
-    /// What happens to copies whose node does not answer. Unset: they are replaced at once.
+    /// The handling of replicas on an unreachable node. If unset, they are replaced immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disconnect: Option<Disconnect>,
-    /// How a job's runs are admitted, retried and remembered.
+    /// The concurrency, retry and retention settings for a job's runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<Runs>,
-    /// How what runs is made of its source. Unset: it is on the node already, or an image.
+    /// The plan for building the workload from source. Unset if the program is already on the node or is an image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<BuildPlan>,
-    /// How its volumes are backed up.
+    /// The backup policy for the workload's volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<BackupPolicy>>,
 }
 
 impl WorkloadSpec {
-    /// What a job says of its runs, or what stands when it says nothing.
+    /// Returns the job's run policy, or the default if it has none.
     pub fn job_runs(&self) -> Runs {
         self.runs.clone().unwrap_or_else(|| Runs::of(self.schedule.as_ref()))
     }
 }
 
-/// Service stays up, job runs to completion, daemon runs once on every matching node.
+/// The kind of workload. A service keeps running, a job runs to completion, and a daemon runs once on every matching
+/// node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -105,7 +107,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// As it is written in a project file: `service`, `job`, `daemon`.
+    /// Returns the name used in a project file: `service`, `job` or `daemon`.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Service => "service",
@@ -115,7 +117,7 @@ impl Kind {
     }
 }
 
-/// What runs the workload on a node.
+/// The driver that runs the workload on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Driver {
@@ -125,19 +127,19 @@ pub enum Driver {
     Container(Box<Container>),
 }
 
-/// The command. We never splice values into a shell line: a shell sees the user's own text only.
+/// A command to run. Optimus never interpolates values into a shell line, so the shell sees only the user's own text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Run {
-    /// Started directly, found through the workload's `PATH`.
+    /// An argument list that is executed directly, using the workload's `PATH`.
     Argv(Vec<String>),
-    /// The user's line, run as `/bin/sh -c LINE` inside the workload's sandbox. Chosen when the
-    /// line uses shell syntax (`$`, `|`, `;`, `&`, `<`, `>`, `*`, `` ` ``, ...).
+    /// A line that is run as `/bin/sh -c LINE` inside the workload's sandbox. Used when the line has shell syntax (`$`,
+    /// `|`, `;`, `&`, `<`, `>`, `*`, `` ` ``, ...).
     Shell(String),
 }
 
 impl Run {
-    /// The command on a line, for people.
+    /// Formats the command as one line, for display.
     pub fn shown(&self) -> String {
         match self {
             Run::Argv(argv) => argv.join(" "),
@@ -154,45 +156,45 @@ impl Run {
     }
 }
 
-/// A port of the workload on its host.
+/// A named host port of the workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Port {
     pub name: Name,
-    /// The fixed host port; unset: one from the node's dynamic range.
+    /// A fixed host port. If unset, one is assigned from the node's dynamic range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fixed: Option<u16>,
 }
 
-/// CPU, memory, process and disk limits. Limits are hard.
+/// CPU, memory, process and disk I/O limits. All limits are hard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resources {
-    /// Reserved when placing, and the hard quota while running.
+    /// The CPU reserved during placement, which is also the hard limit at runtime.
     pub cpu: Millicores,
-    /// Reserved when placing; the kernel protects it from reclaim where it can.
+    /// The memory reserved during placement. The kernel protects it from reclaim where possible.
     pub memory_request: Bytes,
-    /// The process is killed above this (out of memory).
+    /// The memory limit. The process is OOM-killed if it exceeds this.
     pub memory_limit: Bytes,
-    /// Most processes and threads.
+    /// The maximum number of processes and threads.
     pub pids: u32,
-    /// How fast it may read from and write to the disk of the agent's data; a container, that of its engine.
+    /// I/O limits on the disk that holds the agent's data, or the engine's data for a container.
     #[serde(default, skip_serializing_if = "Io::is_unlimited")]
     pub io: Io,
 }
 
-/// The most that goes from and to a disk in a second. Unset: no limit.
+/// Disk I/O limits per second. An unset field means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Io {
-    /// Bytes read.
+    /// Bytes read per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<Bytes>,
-    /// Bytes written.
+    /// Bytes written per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write: Option<Bytes>,
-    /// Operations that read.
+    /// Read operations per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_ops: Option<u32>,
-    /// Operations that write.
+    /// Write operations per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_ops: Option<u32>,
 }
@@ -203,13 +205,14 @@ impl Io {
     }
 }
 
-/// When a copy counts as ready, and when it is restarted for being stuck.
+/// The readiness and liveness checks of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
-    /// Decides whether the copy is ready (gets traffic, counts in a deployment). Unset: ready while running.
+    /// Determines whether the replica is ready, so that it receives traffic and counts in a deployment. If unset, a
+    /// running replica is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness: Option<Probe>,
-    /// Restarts the copy when it fails. Unset: never restarted while running.
+    /// Restarts the replica when it fails. If unset, a running replica is never restarted for being unresponsive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub liveness: Option<Probe>,
 }
@@ -217,44 +220,44 @@ pub struct Health {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Probe {
     pub check: Check,
-    /// Name of the port to ask; unset: the first.
+    /// The name of the port to probe. Defaults to the first port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<Name>,
-    /// The name an HTTP request is for. Unset: `127.0.0.1` with the port.
+    /// The `Host` header of an HTTP probe. Defaults to `127.0.0.1` with the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     pub interval: Span,
     pub timeout: Span,
-    /// Failures in this time after the start do not count.
+    /// Failures during this time after the start are ignored.
     pub grace: Span,
-    /// Successes in a row that make it good.
+    /// The number of consecutive successes needed to pass.
     pub healthy_after: u32,
-    /// Failures in a row that make it bad.
+    /// The number of consecutive failures needed to fail.
     pub unhealthy_after: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Check {
-    /// `GET path` answers 200 to 399. Redirects are not followed.
+    /// `GET path` returns a status from 200 to 399. Redirects are not followed.
     Http { path: String },
-    /// The same over TLS. Whose certificate it is nobody asks: the way is over loopback.
+    /// Like `http`, over TLS. The certificate is not verified, because the request uses loopback.
     Https { path: String },
     /// The port accepts a connection.
     Tcp,
-    /// The gRPC health protocol answers SERVING.
+    /// The gRPC health service returns SERVING.
     Grpc { service: String },
-    /// A command inside the workload exits 0.
+    /// A command run inside the replica exits with status 0.
     Command { argv: Vec<String> },
 }
 
-/// What happens after an exit.
+/// The restart backoff after a replica exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Restart {
-    /// Pause before the second restart in a row; doubles each time (the first is at once).
+    /// The delay before the second consecutive restart. The first restart is immediate, and each later delay doubles.
     pub delay: Span,
     pub delay_max: Span,
-    /// Up for this long: the back-off starts afresh.
+    /// The backoff resets after the replica has run for this long.
     pub reset_after: Span,
 }
 
@@ -266,12 +269,12 @@ pub struct Stop {
     pub grace: Span,
 }
 
-/// How much of a copy's output is kept on its node.
+/// The retention of a replica's logs on its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Logs {
-    /// Budget of one copy; the oldest segment goes first.
+    /// The maximum size per replica. The oldest segment is deleted first.
     pub size: Bytes,
-    /// What is older goes too. Unset: whatever fits.
+    /// The maximum age. If unset, logs are limited only by size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age: Option<Span>,
 }

@@ -1,5 +1,4 @@
-//! How a new release takes over from the one before, and what happens to copies whose node falls silent: the types,
-//! how they are read, and their rules.
+//! The rollout and disconnect policies of a workload: types, parsing and validation.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,63 +14,63 @@ use crate::ids::Name;
 use crate::time::Span;
 use crate::units::Bytes;
 
-/// Most steps of a canary.
+/// Maximum number of canary steps.
 const STEPS_MAX: usize = 20;
-/// Most workloads one may come after.
+/// Maximum number of workloads in `after`.
 const AFTER_MAX: usize = 50;
-/// Longest bake of a step, hold of a switch and run of a release command.
+/// Maximum bake time of a step, blue-green hold time and `disconnect.lost_after`.
 const WAIT_MAX: Span = Span::secs(7 * 24 * 3600);
 const DAY: Span = Span::secs(24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Update {
     pub strategy: Strategy,
-    /// How many copies move at a time: so many new copies may be unproven at once.
+    /// The number of replicas to update at a time, which limits how many new replicas can be unproven at once.
     pub parallel: u32,
-    /// Of a daemon: how many of its nodes move at a time, in percent of those that match, rounded up. Instead of
-    /// `parallel`.
+    /// For a daemon, the percentage of matching nodes to update at a time, rounded up. Replaces `parallel`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub percent: Option<u32>,
-    /// Longest time a deployment may go without progress before it fails.
+    /// A deployment fails if it makes no progress for this long.
     pub deadline: Span,
-    /// How long a new copy must stay ready before it counts.
+    /// How long a new replica must stay ready before it counts as healthy.
     pub min_ready: Span,
-    /// Copies there may be beyond the wanted number while they move. Unset: `parallel`.
+    /// The number of extra replicas allowed during a rollout. Defaults to `parallel`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Amount>,
-    /// Copies that may be missing while they move. Unset: none, or `parallel` where a new copy cannot start beside the old.
+    /// The number of replicas that may be unavailable during a rollout. Defaults to 0, or to `parallel` if a new
+    /// replica cannot start next to the old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Amount>,
-    /// How many copies try a release first.
+    /// The number of canary replicas.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub canary: Amount,
-    /// What the canaries go through, in order. Empty: [`Update::STEP`].
+    /// The canary steps, in order. If empty, there is one step of 10% for 1 minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<CanaryStep>,
-    /// How long the old set stays beside the new one after a blue-green switch.
+    /// How long the old replicas keep running after a blue-green switch.
     #[serde(default = "hold", skip_serializing_if = "is_hold")]
     pub hold: Span,
-    /// A release that proved itself is promoted without being asked.
+    /// Whether to promote a healthy release automatically.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub auto_promote: bool,
-    /// A release that fails gives way to the one before.
+    /// Whether to roll back a failed release automatically.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub auto_rollback: bool,
     /// Workloads of the same environment that must be ready before a deployment begins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Name>,
-    /// Runs once per deployment, before the first copy of the release starts.
+    /// A command that runs once per deployment, before the first replica of the release starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseStep>,
 }
 
 impl Update {
-    /// The step of a canary that names none.
+    /// The default canary step.
     pub const STEP: CanaryStep = CanaryStep { weight: 10, bake: Span::secs(60) };
-    /// Of a blue-green switch that names none.
+    /// The default hold time of a blue-green switch.
     pub const HOLD: Span = Span::secs(60);
 
-    /// The steps canaries go through; never empty.
+    /// Returns the canary steps. The result is never empty.
     pub fn canary_steps(&self) -> &[CanaryStep] {
         const DEFAULT: &[CanaryStep] = &[Update::STEP];
         if self.steps.is_empty() { DEFAULT } else { &self.steps }
@@ -136,17 +135,17 @@ impl Strategy {
     }
 }
 
-/// A number of copies, or a share of the wanted number.
+/// A number of replicas, or a percentage of the desired number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Amount {
     Count(u32),
-    /// 0 to 100, of the wanted number.
+    /// A percentage of the desired number, from 0 to 100.
     Percent(u32),
 }
 
 impl Amount {
-    /// Rounded up: a share that is not nothing is at least one.
+    /// Resolves to a count, rounding up so that a nonzero percentage is at least one.
     pub fn of(self, copies: u32) -> u32 {
         match self {
             Amount::Count(count) => count,
@@ -154,7 +153,7 @@ impl Amount {
         }
     }
 
-    /// Rounded down: a budget that is never overdrawn.
+    /// Resolves to a count, rounding down so that a budget is never exceeded.
     pub fn at_most(self, copies: u32) -> u32 {
         match self {
             Amount::Count(count) => count,
@@ -163,10 +162,10 @@ impl Amount {
     }
 }
 
-/// One step of a canary: the share of the traffic, and for how long it must go well.
+/// One step of a canary: a share of traffic, and how long the release must stay healthy with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CanaryStep {
-    /// Percent of the traffic, 0 to 100.
+    /// The percentage of traffic, from 0 to 100.
     pub weight: u32,
     pub bake: Span,
 }
@@ -179,9 +178,9 @@ pub struct ReleaseStep {
 }
 
 impl WorkloadSpec {
-    /// Whether a copy that runs by this must be started anew to run by `new`. What is left aside takes effect without: what only the
-    /// control plane reads, like numbers, waits, the priority and when backups are made; labels; and limits, which its agent sets or
-    /// watches as it runs.
+    /// Returns whether a replica that runs this spec must restart to run `new`. These changes need no restart: fields
+    /// that only the control plane reads (counts, wait times, priority and backup schedule), labels, and limits that
+    /// the agent applies or monitors at runtime.
     pub fn must_restart_for(&self, new: &WorkloadSpec) -> bool {
         let plain = |spec: &WorkloadSpec| {
             let (update, resources) = (Update::default(), self.resources);
@@ -206,13 +205,13 @@ impl WorkloadSpec {
         plain(self) != plain(new)
     }
 
-    /// How the release command is run: as one try of a job, in the place, with the limits and the environment of a copy.
-    /// Unset: there is none.
+    /// Returns the spec for running the release command, if set. The command runs as one attempt of a job, with a
+    /// replica's placement, limits and environment.
     pub fn release_step(&self) -> Option<WorkloadSpec> {
         let ReleaseStep { run, timeout } = self.update.release.clone()?;
         let (health, update) = (super::types::Health { readiness: None, liveness: None }, Update::default());
         let inside = super::Inside { sandbox: self.inside.sandbox, files: self.inside.files.clone(), ..Default::default() };
-        // It runs beside the copies of the release before, which may have every host and every device.
+        // The command runs while the previous release's replicas may occupy every host and device.
         let placement = Placement { distinct_hosts: false, devices: vec![], ..self.placement.clone() };
         Some(WorkloadSpec {
             kind: super::types::Kind::Job,
@@ -228,12 +227,12 @@ impl WorkloadSpec {
     }
 }
 
-/// What happens to copies on a node that does not answer.
+/// The handling of replicas on an unreachable node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Disconnect {
-    /// So long a copy counts as unknown, and may take up its place again; then it is lost.
+    /// How long a replica's state counts as unknown, during which it may reclaim its slot. After that, it is lost.
     pub lost_after: Span,
-    /// Which of two stays when the node is back.
+    /// The replica to keep when the node reconnects.
     #[serde(default)]
     pub keep: Keep,
 }
@@ -241,10 +240,10 @@ pub struct Disconnect {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Keep {
-    /// The copy that was cut off, unless it is of an older release or not well.
+    /// The disconnected replica, unless it is from an older release or is unhealthy.
     #[default]
     Original,
-    /// What replaced it.
+    /// The replacement replica.
     Newest,
 }
 
@@ -308,7 +307,7 @@ impl Reader<'_> {
         None
     }
 
-    /// `2` or `"25%"`.
+    /// Parses a count such as `2` or a percentage such as `"25%"`.
     fn amount(&mut self, key: &str, node: &Node) -> Option<Amount> {
         match &node.value {
             Value::Integer(n) if (0..=10_000).contains(n) => Some(Amount::Count(*n as u32)),
@@ -365,7 +364,7 @@ impl Reader<'_> {
         given.iter().filter_map(|text| self.parsed("after", node, text)).collect()
     }
 
-    /// A command line, or a table of `run` and `timeout`.
+    /// Parses a command line, or a table with `run` and `timeout`.
     pub fn release_command(&mut self, node: &Node) -> Option<ReleaseStep> {
         const TIMEOUT: Span = Span::secs(600);
         if !matches!(node.value, Value::Table(_)) {
@@ -408,7 +407,7 @@ impl Reader<'_> {
     }
 }
 
-/// The rules of an update and of what goes with it.
+/// Validates the `update`, `after`, `release_command` and `disconnect` fields.
 pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
     let Update {
         strategy,
@@ -471,7 +470,7 @@ pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
     }
 }
 
-/// A circle of `after` through `start`, as the names along it.
+/// Finds a cycle of `after` dependencies through `start` and returns the names along it.
 pub fn after_circle<'a>(after: impl Fn(&Name) -> &'a [Name], start: &Name) -> Option<Vec<Name>> {
     let mut path = vec![start.clone()];
     let mut seen = std::collections::BTreeSet::new();

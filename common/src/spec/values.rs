@@ -1,4 +1,4 @@
-//! Reads the value of each field: its type, its shape, its range.
+//! Parsers for individual field values, which check type, shape and range.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
-/// Probes ask a new copy more often than this; see the agent.
+/// The default probe interval. The agent probes a new replica more often.
 const INTERVAL: Span = Span::secs(2);
 
 impl Reader<'_> {
@@ -22,7 +22,7 @@ impl Reader<'_> {
         self.parsed(key, node, &text)
     }
 
-    /// Reads a text as a quantity or a name.
+    /// Parses a string as a quantity or a name.
     pub(super) fn parsed<T: FromStr<Err: std::fmt::Display>>(&mut self, key: &str, node: &Node, text: &str) -> Option<T> {
         match parse(text) {
             Ok(value) => Some(value),
@@ -166,7 +166,7 @@ impl Reader<'_> {
         self.within(key, |r| items.iter().enumerate().filter_map(|(n, item)| r.text_of(&n.to_string(), &label, item)).collect())
     }
 
-    /// A command line, or its words.
+    /// Parses a command line or an argument list.
     pub(super) fn words(&mut self, key: &str, node: &Node) -> Option<Run> {
         let label = self.label(key);
         match &node.value {
@@ -197,7 +197,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A table of text; numbers and booleans are taken as they would be written.
+    /// Parses a table of strings. Numbers and booleans are converted to their text.
     pub fn texts(&mut self, key: &str, node: &Node) -> BTreeMap<String, String> {
         let Some(entries) = self.table(key, node) else { return BTreeMap::new() };
         let mut found = BTreeMap::new();
@@ -221,7 +221,8 @@ impl Reader<'_> {
         self.words("run", node)
     }
 
-    /// The path itself: whether it exists is the node's business. `.` goes; `..` stays, it may follow a link.
+    /// Resolves `dir` without checking that it exists, which only the node can do. `.` is removed, but `..` is kept
+    /// because it may follow a symlink.
     pub fn dir(&mut self, node: Option<&Node>) -> String {
         let base = &self.context.base_dir;
         let given = node.and_then(|n| self.text("dir", n)).filter(|d| !d.is_empty());
@@ -345,7 +346,7 @@ impl Reader<'_> {
         }
         let asked = ["http", "https", "tcp", "grpc", "command"].iter().filter(|k| f.get(k).is_some()).count();
         if asked == 0 && self.errors.len() > before {
-            return None; // the unknown key was meant to say it
+            return None; // the unknown key was probably the check
         }
         if asked != 1 {
             let what = if asked == 0 { "says nothing to check" } else { "has more than one check" };
@@ -371,7 +372,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Opens the table of a field with fields of its own.
+    /// Opens a nested table and reports its unknown keys.
     pub(super) fn nested<'n>(&mut self, key: &str, node: Option<&'n Node>) -> Option<Fields<'n>> {
         let entries = self.table(key, node?)?;
         self.within(key, |r| r.unknown(entries, &fields::below(key), key));
@@ -420,12 +421,12 @@ impl Reader<'_> {
     }
 }
 
-/// How a field is written, for one that was written wrongly.
+/// Returns a field's example as a hint for an invalid value.
 pub(super) fn example(label: &str) -> Option<String> {
     fields::field(label).map(|f| format!("for example {}", f.example.lines().next().unwrap_or("").trim()))
 }
 
-/// The name nearest to a text that is none.
+/// Suggests a valid name that is close to `text`.
 pub(super) fn a_name(text: &str) -> Option<String> {
     if printable(text) != text {
         return None;
@@ -436,7 +437,7 @@ pub(super) fn a_name(text: &str) -> Option<String> {
     Name::new(text).ok().map(|name| format!("did you mean \"{name}\"?"))
 }
 
-/// What a size or a share of a CPU of another tool would be here.
+/// Suggests the equivalent of another tool's size or CPU notation, such as `512Mi` or `250m`.
 fn habit(text: &str) -> Option<String> {
     let number = |digits: &str| !digits.is_empty() && digits.len() < 10 && digits.bytes().all(|b| b.is_ascii_digit());
     if let Some(rest) = text.strip_suffix('i')

@@ -1,4 +1,4 @@
-//! A part of each day: what is outside of it waits for its beginning. Pure, like the schedules it belongs to.
+//! A daily time window. Work that falls due outside it waits until it opens. This module reads no clock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 
 const DAY: u16 = 24 * 60;
 
-/// From one minute of each day until another, which may be on the next: `22:00-06:00`.
+/// A daily time window, which may span midnight, such as `22:00-06:00`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, utoipa::ToSchema)]
 #[schema(value_type = String, example = "22:00-06:00")]
 pub struct Window(Part);
@@ -21,11 +21,11 @@ pub struct Window(Part);
 struct Part {
     /// Minutes since midnight.
     from: u16,
-    /// The first that is no part of it.
+    /// The exclusive end, in minutes since midnight.
     until: u16,
 }
 
-/// Why a text is not a [`Window`].
+/// An error from parsing a [`DailyWindow`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no part of a day; write for example `22:00-06:00`")]
 pub struct WindowError(String);
@@ -35,7 +35,7 @@ fn local(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
     Some(at.to_zoned(zone.clone()))
 }
 
-/// The first moment after `at` when clocks show so many minutes since midnight.
+/// Returns the first instant after `at` at which the local time is `minute` minutes past midnight.
 fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
     let days = std::iter::successors(Some(local(at, zone)?.date()), |date| date.tomorrow().ok()).take(3);
     let moment = |date: Date| {
@@ -46,7 +46,7 @@ fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
 }
 
 impl Window {
-    /// When it opens next. None: it is open at `at`.
+    /// Returns when the window next opens, or `None` if it is open at `at`.
     pub(super) fn opens(self, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
         let time = local(at, zone)?.time();
         let minute = time.hour() as u16 * 60 + time.minute() as u16; // both are small and not negative
@@ -55,7 +55,7 @@ impl Window {
         if is_open { None } else { next(from, zone, at) }
     }
 
-    /// When it ends that is open at `at`.
+    /// Returns when the window that is open at `at` closes.
     pub(super) fn closes(self, zone: &TimeZone, at: Timestamp) -> Timestamp {
         next(self.0.until, zone, at).unwrap_or(at)
     }
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(night.closes(&berlin, at(open)), at("2026-07-02T04:00:00Z"));
         }
         assert_eq!(opens("2026-07-02T04:00:00Z"), Some(at("2026-07-02T20:00:00Z")));
-        // In winter an hour later, also on the day that clocks are changed.
+        // In winter it opens an hour later in UTC, including on the day of the clock change.
         assert_eq!(opens("2026-10-25T12:00:00Z"), Some(at("2026-10-25T21:00:00Z")));
     }
 

@@ -1,4 +1,4 @@
-//! What is in a small bundle, without writing it anywhere.
+//! Reads a small bundle into memory.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,10 +8,10 @@ use optimus_common::units::Bytes;
 use super::UnpackError;
 use super::tar::{self, Entry, Kind};
 
-/// Reads `bundle` into memory: each path with what is in the file, and directories with nothing. Links are left out. Blocking.
+/// Reads `bundle` into a map from path to file content. Directories map to `None`, and links are skipped. Blocking.
 ///
 /// # Errors
-/// When it is no bundle, or holds more than `bytes_max` or `files_max`.
+/// Fails if the bundle is malformed or exceeds `bytes_max` or `files_max`.
 pub fn contents(bundle: impl Read, bytes_max: Bytes, files_max: usize) -> Result<BTreeMap<String, Option<Vec<u8>>>, UnpackError> {
     let malformed = |error: std::io::Error| UnpackError::Malformed(error.to_string());
     let mut from = zstd::Decoder::new(bundle).map_err(malformed)?;

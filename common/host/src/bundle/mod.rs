@@ -1,8 +1,8 @@
-//! Directories as one file: packed the same way everywhere, unpacked as if an enemy had packed it.
+//! Bundles: reproducible archives of a directory, which are treated as untrusted input when unpacked.
 //!
-//! The file is a tar inside zstd, so `tar --zstd -tf` reads it. It holds files, directories and symbolic links, sorted by
-//! path, without times and owners: the same content has the same digest wherever it was packed. [`unpack`] takes that
-//! and nothing else.
+//! A bundle is a zstd-compressed tar, so `tar --zstd -tf` can list it. It holds files, directories and symbolic links,
+//! sorted by path and without timestamps or owners, so the same content has the same digest on every host. [`unpack`]
+//! accepts only this format.
 
 mod contents;
 mod pack;
@@ -20,20 +20,20 @@ pub use contents::contents;
 pub use pack::{PackOptions, Packed, Selection, pack};
 pub use unpack::{DEPTH_MAX, RATIO_MAX, UnpackLimits, unpack};
 
-/// Longest text that [`write_changed`] changes.
+/// Maximum size of a file that [`write_tar_with_edit`] edits.
 const TEXT_MAX: u64 = 1 << 20;
 
-/// Where symbolic links of a bundle may lead.
+/// The targets that symbolic links in a bundle may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Links {
-    /// Only to what is in the bundle.
+    /// Only paths inside the bundle.
     Inside,
-    /// Anywhere: a build links to the programs of its node. Nobody but the workload, who could make such links itself,
-    /// ever follows them.
+    /// Any path, because a build links to programs on its node. This is safe because only the workload follows the
+    /// links, and it could create them itself.
     Anywhere,
 }
 
-/// Why a directory is not packed.
+/// An error from packing a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     #[error("failed to read {}", path.display())]
@@ -60,7 +60,7 @@ pub enum PackError {
     Changed(PathBuf),
 }
 
-/// Why a bundle is not unpacked. Nothing is left of the try.
+/// An error from unpacking a bundle. A failed unpack leaves no files behind.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
     #[error("it is no bundle: {0}")]
@@ -77,7 +77,7 @@ pub enum UnpackError {
     },
 }
 
-/// The digest of what is read, and how much it is. Blocking.
+/// Reads `from` to the end and returns its digest and size. Blocking.
 pub fn digest_of(mut from: impl io::Read) -> io::Result<(Digest, Bytes)> {
     let mut hash = sha2::Sha256::new();
     let mut buffer = vec![0; 256 << 10];
@@ -95,12 +95,13 @@ pub fn digest_of(mut from: impl io::Read) -> io::Result<(Digest, Bytes)> {
     }
 }
 
-/// Writes the tar that is inside a bundle, for those who read no other. Blocking.
+/// Decompresses a bundle to a plain tar, for tools that cannot read zstd. Blocking.
 pub fn write_tar(bundle: impl io::Read, out: &mut impl io::Write) -> io::Result<()> {
     io::copy(&mut zstd::Decoder::new(bundle)?, out).map(drop)
 }
 
-/// The same, with the text of the file at `path` changed. One that is no text, or longer than a MiB, stays as it is. Blocking.
+/// Like [`write_tar`], but applies `change` to the text of the file at `path`. A file that is not UTF-8 or is larger
+/// than 1 MiB is left unchanged. Blocking.
 pub fn write_changed(
     bundle: impl io::Read,
     out: &mut impl io::Write,
@@ -131,7 +132,7 @@ pub fn write_changed(
     tar::finish(out)
 }
 
-/// Compresses somebody else's tar into a file that is an artifact like others. Blocking.
+/// Compresses an externally produced tar into an artifact file and returns its digest and size. Blocking.
 pub fn compress(mut tar: impl io::Read, out: &mut std::fs::File) -> io::Result<(Digest, Bytes)> {
     use io::Seek as _;
     let mut packer = zstd::Encoder::new(&mut *out, 3)?;
@@ -141,7 +142,7 @@ pub fn compress(mut tar: impl io::Read, out: &mut std::fs::File) -> io::Result<(
     digest_of(out)
 }
 
-/// Whether a link at `path` of a bundle stays in it, by its text alone.
+/// Returns whether a link at `path` points inside the bundle. The check is purely lexical.
 fn stays_inside(path: &str, target: &str) -> bool {
     if target.starts_with('/') || target.is_empty() {
         return false;

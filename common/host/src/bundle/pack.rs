@@ -1,4 +1,4 @@
-//! A directory into a bundle. Blocking.
+//! Packs a directory into a bundle. All functions block.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -14,25 +14,27 @@ use super::tar::{self, Entry, Kind};
 use super::unpack::content_max;
 use super::{PackError, RATIO_MAX, stays_inside};
 
-/// Files that say what of a source is left out, beside `.gitignore`. What they say goes before that.
+/// Name of the ignore file for source bundles. It applies in addition to `.gitignore` and takes precedence.
 pub const IGNORE_FILE: &str = ".optimusignore";
-/// Stays behind too: a release holds it as it was written. So another limit in it is no other source, and restarts nothing.
+/// The project file is excluded, because the release stores it separately. Changing a limit in it therefore does not
+/// change the source digest or restart anything.
 const PROJECT_FILE: &str = "optimus.toml";
-/// Directories that are never a source: the history, and what Python writes beside its files.
+/// Directories that are always excluded from a source bundle, such as version control history and Python's bytecode
+/// cache.
 const NEVER: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
-/// What a Python environment holds at its top. Such a directory only works where it was made.
+/// Marks the root of a Python virtual environment. These are excluded because they only work where they were created.
 const PYTHON_ENVIRONMENT: &str = "pyvenv.cfg";
-/// How strongly bundles are compressed. Part of the format: another level gives other digests.
+/// The zstd level. It is part of the format, because a different level produces different digests.
 const LEVEL: i32 = 3;
-/// Named when there is too much.
+/// Number of largest entries to list in a size limit error.
 const LARGEST_NAMED: usize = 3;
 
-/// What of a directory is packed.
+/// Selects the files of a directory to pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// A source: without what `.gitignore` and [`IGNORE_FILE`] name. Links must stay inside.
+    /// Source code, excluding paths matched by `.gitignore` and [`IGNORE_FILE`]. Links must point inside the directory.
     Source,
-    /// All but these paths.
+    /// Build output, excluding the paths in `leave_out`.
     Built { leave_out: Vec<String>, owner: u32 },
 }
 
@@ -47,21 +49,21 @@ impl PackOptions {
     pub fn source() -> Self {
         PackOptions { selection: Selection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
     }
-    /// What a build run by the user `owner` left. A file of somebody else in it is refused: it can only be a link to
-    /// one that the build may not read.
+    /// Options for the output of a build that ran as user `owner`. A file owned by another user is rejected, because it
+    /// can only be a hard link to a file that the build may not read.
     pub fn built(leave_out: Vec<String>, owner: u32) -> Self {
         PackOptions { selection: Selection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
     }
 }
 
-/// What was packed.
+/// Summary of a packed bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packed {
     pub digest: Digest,
-    /// Of the bundle.
+    /// Compressed size of the bundle.
     pub size: Bytes,
     pub files: usize,
-    /// Of all files in it.
+    /// Total uncompressed size of the files.
     pub content: Bytes,
 }
 
@@ -72,7 +74,7 @@ struct Found {
     target: String,
 }
 
-/// Packs `dir` into `out`, which is written from its beginning.
+/// Packs `dir` into `out`, writing from the start of the file.
 pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed, PackError> {
     let found = list(dir, options)?;
     let content = check_size(&found, options)?;
@@ -94,7 +96,7 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed,
         let what = format!("the packed directory takes {}", Bytes(size).human());
         return Err(PackError::TooLarge { what, most: ARTIFACT_MAX.human(), largest: vec!["compressed, all of it together".into()] });
     }
-    // Nobody would unpack it: it looks like a bomb.
+    // Unpacking would reject this bundle as a decompression bomb.
     if content.0 > content_max(size) {
         let what = format!("the files take {}, {} times what is packed of them", content.human(), content.0 / size.max(1));
         return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest(&found) });
@@ -102,7 +104,7 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed,
     Ok(Packed { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
 }
 
-/// What is to be packed, sorted, each after the directory it is in.
+/// Lists the entries to pack, sorted so that each directory precedes its contents.
 fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
     let mut walk = WalkBuilder::new(dir);
     walk.standard_filters(false).follow_links(false);
@@ -152,7 +154,7 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
             }
             (Kind::Link, target)
         } else if matches!(options.selection, Selection::Built { .. }) {
-            continue; // a socket or pipe that a step left has no use without its process
+            continue; // a leftover socket or pipe is useless without its process
         } else {
             let what = if kind.is_socket() {
                 "a socket"
@@ -173,14 +175,14 @@ fn sizes(found: &[Found]) -> impl Iterator<Item = (u64, &str)> {
     found.iter().filter_map(|entry| if let Kind::File { size, .. } = entry.kind { Some((size, entry.path.as_str())) } else { None })
 }
 
-/// The largest files, for people.
+/// Formats the largest files for an error message.
 fn largest(found: &[Found]) -> Vec<String> {
     let mut sizes: Vec<(u64, &str)> = sizes(found).collect();
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     sizes.iter().take(LARGEST_NAMED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
 }
 
-/// The size of all files; too much is refused with the names of the largest.
+/// Returns the total size of all files, or an error that lists the largest entries if a limit is exceeded.
 fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError> {
     let total = Bytes(sizes(found).map(|(size, _)| size).sum());
     if total > options.bytes_max {
@@ -202,7 +204,7 @@ fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError
 
 fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
     let read = |source| PackError::Read { path: path.to_owned(), source };
-    // What is a link now was none when it was looked at.
+    // The file may have been replaced by a link since it was listed.
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
     let mut file = opened.map_err(read)?.take(size);
     let mut buffer = vec![0; 128 << 10];

@@ -1,9 +1,9 @@
-//! The little of tar that is needed: ustar headers, and pax records for paths that do not fit them.
+//! Minimal tar reader and writer: ustar headers, plus pax records for long paths.
 
 use std::io::{self, Read, Write};
 
 pub const BLOCK: usize = 512;
-/// Longest path of an entry, and longest target of a link.
+/// Maximum length of an entry's path or a link's target.
 pub const PATH_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,16 +13,16 @@ pub enum Kind {
     Link,
 }
 
-/// One entry: what `tar -tv` shows, without what differs between hosts.
+/// A tar entry, without host-specific metadata such as owner and timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub path: String,
-    /// Of a link.
+    /// The link target. Empty for files and directories.
     pub target: String,
     pub kind: Kind,
 }
 
-/// Writes the headers of an entry; the content of a file follows, then [`pad`].
+/// Writes the headers of an entry. For a file, the caller then writes the content and calls [`pad`].
 pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     let mut records = String::new();
     if entry.path.len() > 100 {
@@ -44,7 +44,7 @@ pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     out.write_all(&header(&entry.path, &entry.target, flag, mode, size))
 }
 
-/// `LENGTH KEY=VALUE\n`, where the length counts itself.
+/// Appends a pax record, `LENGTH KEY=VALUE\n`. The length includes its own digits.
 fn record(records: &mut String, key: &str, value: &str) {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
@@ -74,13 +74,13 @@ fn header(path: &str, target: &str, flag: u8, mode: u32, size: u64) -> [u8; BLOC
     block
 }
 
-/// With its own field taken as blanks.
+/// Computes the header checksum, treating the checksum field as spaces.
 fn checksum(block: &[u8; BLOCK]) -> u32 {
     let field = 148..156;
     block.iter().enumerate().map(|(at, byte)| if field.contains(&at) { 32 } else { u32::from(*byte) }).sum()
 }
 
-/// Fills the last block of what is `size` long.
+/// Pads content of length `size` to a block boundary.
 pub fn pad(out: &mut impl Write, size: u64) -> io::Result<()> {
     out.write_all(&[0; BLOCK][..padding(size)])
 }
@@ -89,7 +89,7 @@ fn padding(size: u64) -> usize {
     (BLOCK - (size % BLOCK as u64) as usize) % BLOCK
 }
 
-/// The end of an archive.
+/// Writes the end-of-archive marker.
 pub fn finish(out: &mut impl Write) -> io::Result<()> {
     out.write_all(&[0; 2 * BLOCK])
 }
@@ -98,8 +98,9 @@ fn malformed(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// The next entry; none at the end. Whatever [`write_header`] does not write is refused, as
-/// [`io::ErrorKind::InvalidData`]. The content of a file must be read before the next call, with [`skip_padding`].
+/// Reads the next entry, or `None` at the end of the archive. Anything that [`write_header`] would not produce fails
+/// with [`io::ErrorKind::InvalidData`]. Before the next call, the caller must read a file's content and call
+/// [`skip_padding`].
 pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
     let (mut path, mut target) = (None, None);
     loop {

@@ -1,3 +1,5 @@
+//! Tests for packing and unpacking bundles, including malicious and damaged ones.
+
 #![allow(clippy::unwrap_used)]
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,7 +22,7 @@ fn packed(dir: &Path, options: &PackOptions) -> Result<(Packed, File), PackError
     Ok((packed, file))
 }
 
-/// Path, and what is there: `d`, `-> target`, `x content` or `f content`.
+/// Describes each path under `dir` as `d`, `-> target`, `x content` or `f content`.
 fn tree(dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut open = vec![dir.to_owned()];
@@ -95,7 +97,7 @@ fn a_source_is_packed_without_what_is_ignored_and_comes_out_as_it_was() {
     assert_eq!(shown, expected);
     assert_eq!(fs::metadata(to.join("run")).unwrap().mode() & 0o7777, 0o755, "no rights but the plain ones");
 
-    // The same content elsewhere and at another time has the same name.
+    // The same content has the same digest, regardless of location and time.
     let (again, _) = packed(&to, &PackOptions::source()).unwrap();
     assert_eq!(again.digest, first.digest);
 }
@@ -143,7 +145,7 @@ fn what_cannot_be_packed_is_named() {
     let sparse = |size: u64| File::create(from.join("zeros")).unwrap().set_len(size).unwrap();
     sparse(2 << 30);
     assert!(refused(&PackOptions::source()).contains("the largest: zeros (2 GiB)"), "{}", refused(&PackOptions::source()));
-    // Small enough, but nobody would unpack it.
+    // Within the size limit, but above the compression ratio limit.
     sparse(65 << 20);
     let said = refused(&PackOptions::source());
     assert!(said.contains("times what is packed of them, more than the 100 times possible; the largest: zeros (65 MiB)"), "{said}");
@@ -181,7 +183,7 @@ fn folder(path: &str) -> Entry {
     Entry { path: path.into(), target: String::new(), kind: Kind::Directory }
 }
 
-/// A bundle of these entries; files are full of zeros.
+/// Builds a bundle with these entries. Files contain zeros.
 fn bundle(entries: &[Entry]) -> File {
     let file = tempfile::tempfile().unwrap();
     let mut out = zstd::Encoder::new(file, 1).unwrap();
@@ -226,7 +228,7 @@ fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
         assert!(!to.exists());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     }
-    // Also where links may lead anywhere, nothing is written through one.
+    // Even when links may point anywhere, nothing is written through one.
     let through = [link("a", out), file("a/x", 1)];
     assert!(unpack(&bundle(&through), &to, UnpackLimits::BUILT).is_err());
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
@@ -240,7 +242,7 @@ fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
 #[test]
 fn other_kinds_of_entries_and_rights_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    // A device, a hard link, and a file that runs as its owner: ours never hold them, so headers are changed by hand.
+    // Our writer never produces devices, hard links or setuid files, so patch the headers directly.
     for (at, bytes) in [(156, b"3".as_slice()), (156, b"1"), (156, b"L"), (100, b"0004755")] {
         let mut tar = Vec::new();
         write_header(&mut tar, &file("x", 0)).unwrap();
@@ -271,7 +273,7 @@ proptest! {
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir(&from).unwrap();
         for (path, text) in &files {
-            // A path may be below one that is a file: then it is left out.
+            // A path under an existing file cannot be created and is skipped.
             let at = from.join(path);
             let _ = match text {
                 Some(text) => fs::create_dir_all(at.parent().unwrap()).and_then(|()| fs::write(&at, text)),
@@ -297,7 +299,7 @@ proptest! {
             }
         }
         finish(&mut tar).unwrap();
-        // Most of it is padding: change what means something.
+        // Most of the archive is padding, so corrupt a meaningful byte.
         let block = (at / 100) * 512;
         tar[block + (at % 100) * 3] = with;
         tar.truncate(tar.len() - cut.min(tar.len()));

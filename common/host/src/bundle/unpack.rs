@@ -1,8 +1,8 @@
-//! A bundle into a directory. Blocking.
+//! Unpacks a bundle into a directory. All functions block.
 //!
-//! Every path is walked from a handle of the new directory, a part at a time and following no link, so that whatever a
-//! bundle says, nothing outside is touched. Names that differ only by case are taken: sources have them, and a file
-//! system that does not tell them apart refuses the second, as every name that comes twice.
+//! Each path is resolved from a handle to the new directory, one component at a time and without following links, so a
+//! malicious bundle cannot touch anything outside it. Names that differ only in case are accepted, because real source
+//! trees contain them. A case-insensitive file system rejects the second one like any other duplicate.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -17,15 +17,15 @@ use rustix::io::Errno;
 use super::tar::{self, Entry, Kind, PATH_MAX};
 use super::{Links, UnpackError, stays_inside};
 
-/// Deepest directory.
+/// Maximum directory depth.
 pub const DEPTH_MAX: usize = 100;
-/// Most bytes out of one byte of the bundle, once there are [`RATIO_FROM`] of them.
+/// Maximum compression ratio. It applies only once the content exceeds [`RATIO_THRESHOLD`] bytes.
 pub const RATIO_MAX: u64 = 100;
 const RATIO_FROM: u64 = 64 << 20;
-/// Longest look back of the compression; ours takes 2 MiB.
+/// Maximum zstd window size, as a power of two. Bundles that we pack use 2 MiB.
 pub(super) const WINDOW_LOG_MAX: u32 = 24;
 
-/// The most that may come out of a bundle of `packed` bytes.
+/// Returns the maximum uncompressed size allowed for a bundle of `packed` bytes.
 pub(super) fn content_max(packed: u64) -> u64 {
     RATIO_FROM.max(packed.saturating_mul(RATIO_MAX))
 }
@@ -42,7 +42,8 @@ impl UnpackLimits {
     pub const BUILT: Self = UnpackLimits { links: Links::Anywhere, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX };
 }
 
-/// Unpacks `bundle` into the new directory `dir`, durably. On an error nothing of it is left. Gives the size of its files.
+/// Durably unpacks `bundle` into the new directory `dir` and returns the total size of its files. On error, the
+/// directory is removed.
 pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, UnpackError> {
     let io = |step| move |source| UnpackError::Io { step, source };
     fs::create_dir(dir).map_err(io("create the directory"))?;
@@ -50,7 +51,7 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
         let root = File::open(dir).map_err(io("open the directory"))?;
         let packed = bundle.metadata().map_err(io("read the bundle"))?.len();
         let total = entries(bundle, packed, root.as_fd().try_clone_to_owned().map_err(io("open the directory"))?, limits)?;
-        // One flush for all: a flush for each file of some ten thousand takes minutes.
+        // Sync once: syncing each of tens of thousands of files takes minutes.
         // SAFETY: the descriptor is open.
         if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
             return Err(io("flush the files")(io::Error::last_os_error()));
@@ -58,7 +59,7 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
         Ok(total)
     })();
     if unpacked.is_err() {
-        let _ = fs::remove_dir_all(dir); // the error above is the one that matters
+        let _ = fs::remove_dir_all(dir); // best effort: the unpack error is the one to report
     }
     unpacked
 }
@@ -70,7 +71,8 @@ fn entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimits) -> R
     let ratio_max = content_max(packed);
     let (mut total, mut files) = (0u64, 0usize);
     let mut parents = Parents { root, last: None };
-    // What the decompressor or the reader of tar finds wrong is the bundle's fault; the disk's errors have numbers.
+    // Disk errors carry an OS error code. Any other error comes from zstd or the tar reader and means a malformed
+    // bundle.
     let read = |error: io::Error| match error.raw_os_error() {
         None => UnpackError::Malformed(error.to_string()),
         Some(_) => UnpackError::Io { step: "read the bundle", source: error },
@@ -139,7 +141,7 @@ fn copy(from: &mut impl Read, to: &mut File, size: u64, read: impl Fn(io::Error)
     Ok(())
 }
 
-/// A relative path of plain names.
+/// Checks that `path` is relative and consists only of plain names.
 fn check_path(path: &str) -> Result<(), &'static str> {
     if path.starts_with('/') {
         return Err("is an absolute path");
@@ -157,7 +159,7 @@ fn check_path(path: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Handles of directories below the root. Entries come sorted, so the last one asked for is mostly the next.
+/// Opens directories beneath the root and caches the last one. Entries are sorted, so the cache usually hits.
 struct Parents {
     root: OwnedFd,
     last: Option<(String, OwnedFd)>,

@@ -1,7 +1,8 @@
-//! How an agent judges a server: by the cluster's CAs and the server's name, and not by its own clock's idea of "not yet".
+//! Server certificate verification for agents. It checks the cluster's CAs and the server name, and tolerates
+//! certificates that are not yet valid.
 //!
-//! A certificate from the future is as good as one of today; what it shows is that our clock is behind, or the server's
-//! ahead. Refusing it would take a node out of the cluster over a dead battery. An expired one stays refused.
+//! Such a certificate only shows that the local clock is behind or the server's is ahead. Rejecting it would drop a
+//! node from the cluster over a dead clock battery. Expired certificates are still rejected.
 
 use std::sync::Arc;
 
@@ -13,19 +14,19 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::{PeerIdentity, Roots, TlsError, peers, provider};
 
-/// Judges servers by `roots`.
+/// Builds a server certificate verifier that trusts `roots`.
 pub(super) fn verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     let inner = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(|e| TlsError::Verifier(e.to_string()))?;
     Ok(Arc::new(ClockBlind(inner)))
 }
 
-/// Whether the CA `ca` signed an agent's certificate. Both in DER; the time does not matter.
+/// Returns whether `ca` signed the agent certificate, ignoring its validity period. Both are DER.
 pub fn issued_by(certificate: &[u8], ca: &[u8]) -> bool {
     Roots::new(&[ca]).is_ok_and(|roots| roots.vouch_for(certificate))
 }
 
 impl Roots {
-    /// Whether one of them signed an agent's certificate (DER); the time does not matter.
+    /// Returns whether one of these CAs signed the agent certificate (DER), ignoring its validity period.
     pub fn vouch_for(&self, certificate: &[u8]) -> bool {
         let check = || {
             let identity = PeerIdentity::of(certificate).ok()?;

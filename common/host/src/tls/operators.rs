@@ -1,6 +1,7 @@
-//! The operator's own certificate beside the cluster's: shown to those who ask for one of its names.
+//! An operator-supplied TLS certificate, served to clients that request one of its names through SNI.
 //!
-//! Whoever asks otherwise (by address, as `localhost`) sees the cluster's, which the CLI on the server knows.
+//! Other clients, such as those connecting by IP address or to `localhost`, get the cluster's certificate, which the
+//! CLI on the server trusts.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -14,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use super::provider;
 
-/// Why a certificate cannot be used.
+/// An error from loading a custom certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorsError {
     #[error("failed to read {}", path.display())]
@@ -34,32 +35,34 @@ pub enum OperatorsError {
     },
 }
 
-/// A certificate in two PEM files, read again when they change.
+/// A certificate and key in two PEM files, reloaded when the files change.
 #[derive(Debug)]
 pub struct OperatorsCertificate {
     certificate: PathBuf,
     key: PathBuf,
     held: RwLock<Arc<CertifiedKey>>,
-    /// When the files were written that are held.
+    /// Modification times of the two files when they were last read.
     written: Mutex<[Option<SystemTime>; 2]>,
-    /// The cluster's own.
+    /// The resolver for the cluster's own certificate.
     otherwise: Arc<dyn ResolvesServerCert>,
 }
 
 impl OperatorsCertificate {
+    /// Loads the certificate and key.
+    ///
     /// # Errors
-    /// When the files cannot be read, or do not belong together.
+    /// Fails if the files cannot be read or the key does not match the certificate.
     pub fn open(certificate: &Path, key: &Path, otherwise: Arc<dyn ResolvesServerCert>) -> Result<Self, OperatorsError> {
         let held = RwLock::new(Arc::new(read(certificate, key)?));
         let written = Mutex::new(written(certificate, key));
         Ok(OperatorsCertificate { certificate: certificate.into(), key: key.into(), held, written, otherwise })
     }
 
-    /// Reads the files if they were written since. Whether there is another certificate now; the old one stays while the new
-    /// one cannot be used, and it is tried again when the files change again.
+    /// Reloads the files if they have changed, and returns whether a new certificate was loaded. If the new files are
+    /// unusable, the old certificate stays in use until they change again.
     ///
     /// # Errors
-    /// When the files changed and cannot be used.
+    /// Fails if the files have changed and are unusable.
     pub fn refresh(&self) -> Result<bool, OperatorsError> {
         let now = written(&self.certificate, &self.key);
         let mut before = self.written.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +135,7 @@ mod tests {
         assert!(is("a.example") && !is("b.example"));
         assert!(!held.refresh().unwrap(), "nothing changed");
         write(dir.path(), "b.example");
-        *held.written.lock().unwrap() = [None; 2]; // clocks of file systems are coarse
+        *held.written.lock().unwrap() = [None; 2]; // file system timestamps are coarse
         assert!(held.refresh().unwrap());
         assert!(is("b.example"));
         std::fs::write(&key, "junk").unwrap();

@@ -1,13 +1,14 @@
-//! TLS between servers: both ends check that the other is the server it should be, and still a member.
+//! Mutual TLS between servers. Each end verifies that the other is the expected server and is still a member.
 //!
-//! Membership is asked of [`PinnedKeys`], which the replicated state feeds:
+//! Membership comes from [`PinnedKeys`], which is fed from the replicated state:
 //!
-//! | certificate of server n | n is no member | the key on record | another key |
+//! | certificate of server n | n is not a member | registered key | different key |
 //! |---|---|---|---|
-//! | valid | refused | accepted | refused |
-//! | expired, or not valid yet | refused | accepted | refused |
+//! | valid | rejected | accepted | rejected |
+//! | expired, or not yet valid | rejected | accepted | rejected |
 //!
-//! So neither an expiry nor a clock that is hours off locks a server out of its own cluster, and a removed one is out at once.
+//! Neither expiry nor hours of clock skew can lock a server out of its cluster, and a removed server is rejected
+//! immediately.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,23 +24,23 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::{PeerIdentity, Role, Roots, TlsError, client_builder, provider};
 
-/// The servers that are members, by the keys on record for them.
+/// The registered public keys of the member servers.
 ///
-/// Asked in every handshake and for every request, so an answer must cost no more than a look into a map. A server that
-/// has just joined, or not yet replayed its log, must know the members from elsewhere: who is not known is refused, also
-/// the leader that would bring the state.
+/// This is queried on every handshake and request, so it must be as cheap as a map lookup. A server that has just
+/// joined, or has not yet replayed its log, must learn the members from another source. Otherwise it would reject even
+/// the leader that is about to send it the state.
 pub trait PinnedKeys: Debug + Send + Sync + 'static {
-    /// SHA-256 of the public key (SubjectPublicKeyInfo, DER) of server `server`; `None` when it is no member.
+    /// Returns the SHA-256 of the public key (SubjectPublicKeyInfo, DER) of `server`, or `None` if it is not a member.
     fn key_of(&self, server: u64) -> Option<[u8; 32]>;
 
-    /// The same of node `node`. With the key on record a node is let in to renew, also when the CA that signed its
-    /// certificate was replaced while it was away.
+    /// Returns the same hash for a node. A node with its registered key may renew its certificate even if the issuing
+    /// CA was rotated out while the node was offline.
     fn key_of_node(&self, _node: NodeId) -> Option<[u8; 32]> {
         None
     }
 }
 
-/// For a server without peers: nobody is a member.
+/// An empty member set, for a server without peers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoPins;
 
@@ -49,7 +50,7 @@ impl PinnedKeys for NoPins {
     }
 }
 
-/// [`PinnedKeys`] held in a table that its owner keeps up to date.
+/// A [`PinnedKeys`] table that its owner keeps up to date.
 #[derive(Debug, Default)]
 pub struct PinTable(RwLock<BTreeMap<u64, [u8; 32]>>);
 
@@ -58,7 +59,7 @@ impl PinTable {
         Arc::new(PinTable(RwLock::new(keys.into_iter().collect())))
     }
 
-    /// Makes exactly these the members.
+    /// Replaces the whole member set.
     pub fn replace(&self, keys: impl IntoIterator<Item = (u64, [u8; 32])>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys.into_iter().collect();
     }
@@ -78,14 +79,15 @@ impl PinnedKeys for PinTable {
     }
 }
 
-/// The member a server's certificate must speak for.
+/// The identity that a peer's certificate must have.
 #[derive(Debug, Clone)]
 pub struct ExpectedServer {
     pub cluster: ClusterId,
     pub server: u64,
 }
 
-/// A client of exactly one other server, with this server's own certificate. Dial as [`super::SERVER_NAME`].
+/// Builds a client config for connecting to one specific server with this server's certificate. Dial with
+/// [`super::SERVER_NAME`].
 pub fn peer_client(
     roots: &Arc<Roots>,
     expected: ExpectedServer,
@@ -98,23 +100,24 @@ pub fn peer_client(
     let mut config =
         client_builder(clock)?.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_client_cert_resolver(certificate);
     config.alpn_protocols = vec![alpn.to_vec()];
-    config.resumption = rustls::client::Resumption::disabled(); // each connection proves itself anew
+    config.resumption = rustls::client::Resumption::disabled(); // every connection must authenticate again
     Ok(config)
 }
 
-/// Whether nothing but the time speaks against a certificate: it has expired, or by our clock is not valid yet.
+/// Returns whether the error is that a certificate has expired or is not yet valid.
 pub(super) fn is_untimely(error: &Error) -> bool {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     matches!(error, Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }))
 }
 
-/// The moment a certificate was last valid. What is checked at it holds but for the time.
+/// Returns the last time at which a certificate is valid. Verifying at that time checks everything except the validity
+/// period.
 pub(super) fn last_moment(identity: &PeerIdentity) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(identity.not_after.0))
 }
 
-/// Judges a server's certificate by the table above; `checked` is what webpki said of it. Tells whether it has to be
-/// checked again as of its [`last_moment`].
+/// Checks a server certificate against the table in the module docs, given webpki's result in `checked`. Returns
+/// whether the certificate must be verified again as of its [`last_valid_time`].
 pub(super) fn judge(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Result<(), Error>) -> Result<bool, Error> {
     let Role::Server(server) = identity.role else { return Err(Error::General("the certificate is not that of a server".into())) };
     let expired = match &checked {
@@ -124,7 +127,7 @@ pub(super) fn judge(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Res
     };
     match pins.key_of(server) {
         None => Err(Error::InvalidCertificate(CertificateError::Revoked)),
-        // A server keeps its key for its life, so another one is another server.
+        // A server never changes its key, so a different key means a different server.
         Some(key) if key != identity.key_fingerprint && expired => Err(Error::InvalidCertificate(CertificateError::Expired)),
         Some(key) if key != identity.key_fingerprint => Err(Error::InvalidCertificate(CertificateError::Revoked)),
         Some(_) => Ok(expired),

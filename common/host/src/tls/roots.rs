@@ -1,4 +1,4 @@
-//! The authorities whose signatures count. Several at once, so that a CA can be replaced with an overlap.
+//! The set of trusted CAs. Several can be trusted at once, so that the old and new CA overlap during a rotation.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -7,27 +7,27 @@ use rustls_pki_types::CertificateDer;
 
 use super::TlsError;
 
-/// Most authorities trusted at once: the one before, the present one, the next, and one to spare.
+/// Maximum number of trusted CAs: the previous, current and next one, plus one spare.
 pub const ROOTS_MAX: usize = 4;
 
-/// Certificates of the cluster's CA. Shared by all who verify; a change holds from the next handshake on.
+/// The cluster's CA certificates, shared by all verifiers. A change takes effect at the next handshake.
 #[derive(Debug)]
 pub struct Roots(RwLock<Arc<RootCertStore>>);
 
 impl Roots {
-    /// From certificates in DER, at least one.
+    /// Creates the set from one or more DER certificates.
     pub fn new<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<Self>, TlsError> {
         Ok(Arc::new(Roots(RwLock::new(store(certificates)?))))
     }
 
-    /// Trusts exactly these from now on. After an error the old ones stay.
+    /// Replaces the trusted CAs. On error, the set is unchanged.
     pub fn replace<T: AsRef<[u8]>>(&self, certificates: &[T]) -> Result<(), TlsError> {
         let fresh = store(certificates)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())
     }
 
-    /// Those trusted at the moment.
+    /// Returns the currently trusted CAs.
     pub fn current(&self) -> Arc<RootCertStore> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

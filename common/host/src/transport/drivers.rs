@@ -1,4 +1,4 @@
-//! Where the tasks that drive QUIC run, and who watches its sockets.
+//! A quinn runtime adapter that pins an endpoint's driver tasks, timers and socket to one Tokio runtime.
 
 use std::future::Future;
 use std::io;
@@ -11,12 +11,12 @@ use tokio::runtime::Handle;
 
 use super::socket::Socket;
 
-/// Everything on the runtime an endpoint was opened on, wherever its connections are made and used.
+/// Runs all of an endpoint's work on the runtime that opened it, wherever its connections are created or used.
 #[derive(Debug)]
 pub(super) struct OpenedOn(Handle);
 
 impl OpenedOn {
-    /// The runtime of the caller.
+    /// Pins to the caller's runtime.
     pub(super) fn current() -> io::Result<Arc<Self>> {
         Handle::try_current().map(|handle| Arc::new(Self(handle))).map_err(io::Error::other)
     }

@@ -1,8 +1,8 @@
-//! Farewells of a server that cannot remember whom it talked to.
+//! The server's QUIC endpoint, with stateless resets that work across restarts.
 //!
-//! A server that was killed and started again gets packets of connections it knows nothing of. QUIC lets it answer them
-//! with a reset, if it can show the token it once gave for that connection. With a key that outlives the process, agents
-//! and other servers dial anew at their next packet instead of after their idle timeout.
+//! A restarted server receives packets for connections that it does not know. QUIC lets it answer with a stateless
+//! reset if it can reproduce the token it issued for the connection. With a persistent reset key, agents and other
+//! servers reconnect at their next packet instead of after their idle timeout.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use quinn_proto::HashedConnectionIdGenerator;
 
 use super::drivers::OpenedOn;
 
-/// Opens `address` for those who dial. All its connections are driven on the caller's runtime. `secret`: the same at every start of this server, and no other server's; whoever
-/// knows it can end connections.
+/// Opens a server endpoint on `address`. Its connections are driven on the caller's runtime. `secret` must be stable
+/// across restarts and unique to this server. Anyone who knows it can terminate connections.
 pub fn server_endpoint(config: quinn::ServerConfig, address: SocketAddr, secret: &[u8; 32]) -> std::io::Result<Endpoint> {
     let key = blake3::derive_key("optimus QUIC stateless reset 1", secret);
-    // Connection ids carry a check value, so that junk gets no answer. It must outlive the process as well.
+    // Connection IDs carry a check value so that junk packets get no response. Its key must also survive restarts.
     let ids = blake3::derive_key("optimus QUIC connection id 1", secret);
     let ids = u64::from_le_bytes(*ids.first_chunk().expect("32 bytes hold 8"));
     let mut endpoint = EndpointConfig::new(Arc::new(ResetKey(key)));
@@ -27,12 +27,12 @@ pub fn server_endpoint(config: quinn::ServerConfig, address: SocketAddr, secret:
     Endpoint::new(endpoint, Some(config), socket, OpenedOn::current()?)
 }
 
-/// Room for packets that came while this process did something else. A small packet takes about 1 KiB of it, so the
-/// kernel's own 208 KiB lose packets of a thousand agents that answer at once, and a busy server takes them for lost. Many
-/// times more was seen to fill with snapshots of other servers, and heartbeats waited in it.
+/// Size of the UDP receive buffer. A small packet uses about 1 KiB, so the kernel's default of 208 KiB drops packets
+/// when a thousand agents reply at once, and a busy server then considers them lost. A much larger buffer was seen to
+/// fill with snapshots from other servers and delay heartbeats.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
-/// Asks for [`RECEIVE_BUFFER`]; without privileges the kernel gives what the host allows.
+/// Requests [`RECEIVE_BUFFER`]. Without privileges, the kernel caps it at the host's limit.
 fn receive_buffer(socket: &std::net::UdpSocket) {
     use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
     let set = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER));
@@ -52,7 +52,7 @@ impl HmacKey for ResetKey {
     }
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         let signature: [u8; blake3::OUT_LEN] = signature.try_into().map_err(|_| CryptoError)?;
-        // The comparison of blake3's hashes takes constant time.
+        // Comparing blake3 hashes is constant-time.
         if blake3::keyed_hash(&self.0, data) == blake3::Hash::from_bytes(signature) { Ok(()) } else { Err(CryptoError) }
     }
 }

@@ -1,8 +1,8 @@
-//! The UDP socket of an endpoint: it wakes its thread for packets that come, and for nothing else.
+//! A UDP socket for QUIC endpoints that wakes its thread only for incoming packets.
 //!
-//! tokio's own also waits for room to send all the time. The kernel tells of room after every packet that has left, so each
-//! packet woke the thread that had sent it. Here somebody waits for room only when a packet has found none. And after a read
-//! that got all there was, tokio's asks the kernel once more.
+//! Tokio's socket is always registered for writability too. The kernel signals that after every sent packet, so each
+//! send would wake the sending thread. This socket waits for writability only after a send would block. It also avoids
+//! the extra system call that Tokio makes after a read has drained the socket.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -20,20 +20,20 @@ use tokio::io::unix::AsyncFd;
 pub(super) struct Socket {
     io: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// A packet has found no room, and nobody has seen any since.
+    /// Set when a send would block, and cleared when the socket is writable again.
     full: AtomicBool,
 }
 
 impl Socket {
-    /// Watched by the runtime of the caller.
+    /// Registers `socket` with the caller's runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
-        let state = UdpSocketState::new((&socket).into())?; // no call on it blocks from here on
+        let state = UdpSocketState::new((&socket).into())?; // makes the socket non-blocking
         Ok(Self { io: watched(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
     }
 }
 
 fn watched(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
-    // SAFETY: the socket is moved in, keeps its number, and is closed by nobody else.
+    // SAFETY: the socket is moved in, so its descriptor stays the same and nothing else closes it.
     unsafe { AsyncFd::register_with_interest(socket, interest) }.map_err(io::Error::from)
 }
 
@@ -43,7 +43,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // Its only error is that there is no room.
+        // The only possible error is `WouldBlock`.
         self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.full.store(true, Ordering::Release))
     }
 
@@ -52,7 +52,7 @@ impl AsyncUdpSocket for Socket {
             let mut ready = ready!(self.io.poll_read_ready(cx))?;
             match self.state.recv(self.io.get_ref().into(), bufs, meta) {
                 Ok(n) => {
-                    // Fewer than could have come: there are no more. What comes from now on is told anew.
+                    // A partial batch means the socket is drained. The next packet raises a new readiness event.
                     if n < bufs.len().min(BATCH_SIZE) {
                         ready.clear_ready();
                     }
@@ -81,11 +81,11 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// How one connection waits for room to send.
+/// Waits for the socket to become writable, on behalf of one connection.
 #[derive(Debug)]
 struct Room {
     socket: Arc<Socket>,
-    /// A second handle on the socket, while it waits.
+    /// A duplicate descriptor that is registered for writability only while waiting.
     waiting: Option<AsyncFd<UdpSocket>>,
 }
 
@@ -93,7 +93,7 @@ impl UdpPoller for Room {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.socket.full.load(Ordering::Acquire) {
             if self.waiting.is_none() {
-                // Room that is there already is told too.
+                // Registering also reports a socket that is already writable.
                 self.waiting = Some(watched(self.socket.io.get_ref().try_clone()?, Interest::WRITABLE)?);
             }
             if let Some(waiting) = &self.waiting {
@@ -121,7 +121,7 @@ mod tests {
         let mut slices: Vec<_> = buffers.iter_mut().map(|b| IoSliceMut::new(b)).collect();
         let n = poll_fn(|cx| socket.poll_recv(cx, &mut slices, &mut meta)).await.unwrap();
         drop(slices);
-        // Packets that came together may share a buffer.
+        // Packets that arrived together may share a buffer (GRO).
         let parts = meta[..n].iter().zip(&buffers).flat_map(|(m, b)| b[..m.len].chunks(m.stride.max(1)).map(|part| part[0]));
         parts.collect()
     }
@@ -132,7 +132,7 @@ mod tests {
         (socket, address)
     }
 
-    /// After each read that got all there was, the next packet is told of.
+    /// After a read drains the socket, the next packet must still cause a wake-up.
     #[tokio::test]
     async fn no_packet_is_missed_whenever_it_comes() {
         let (socket, address) = open();

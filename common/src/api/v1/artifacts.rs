@@ -1,4 +1,4 @@
-//! Artifacts: directories as files, uploaded in parts.
+//! API types for artifacts: archived directories that are uploaded in parts.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,22 +6,22 @@ use utoipa::ToSchema;
 use crate::artifact::Digest;
 use crate::units::Bytes;
 
-/// Most bytes of one part of an upload.
+/// Maximum size of one upload part, in bytes.
 pub const UPLOAD_PART_MAX: usize = 8 << 20;
 
-/// How far an artifact has come.
+/// The upload and replication status of an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Artifact {
     pub digest: Digest,
-    /// Bytes of it that the answering server has. An upload goes on there.
+    /// The bytes received by the responding server. An upload resumes at this offset.
     pub received: Bytes,
-    /// Whole size; unset while no server has all of it.
+    /// The total size. Unset until a server has the complete artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
-    /// Servers that hold it, flushed to disk.
+    /// The servers that have stored the artifact durably.
     pub holders: Vec<u64>,
-    /// How many must.
+    /// The number of servers that must store it.
     pub holders_needed: u32,
-    /// They do: it can be deployed, and outlives the loss of any server.
+    /// Whether enough servers store the artifact, so that it can be deployed and survives the loss of any one server.
     pub stored: bool,
 }

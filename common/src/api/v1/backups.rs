@@ -1,4 +1,4 @@
-//! Backups of workloads' data.
+//! API types for backing up and restoring workload data.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -9,113 +9,113 @@ use crate::ids::{Name, NodeId, WorkloadKey};
 use crate::spec::BackupPolicy;
 use crate::time::{Span, Timestamp};
 
-/// The backups of one workload, also of one that is gone.
+/// The backup status of a workload, which may have been removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Backups {
     pub key: WorkloadKey,
-    /// What its present release says; unset: nothing, or it is gone.
+    /// The backup policy of the current release. Unset if there is none or the workload was removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<BackupPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_at: Option<Timestamp>,
-    /// How many there are.
+    /// The number of backups.
     pub count: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest: Option<RecoveryPoint>,
-    /// What was last done, or is under way.
+    /// The current or most recent backup operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run: Option<BackupRun>,
-    /// The further places that its policy names.
+    /// The status of each additional destination in the policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<BackupCopies>,
-    /// The newest one that was restored on trial. Unset: none was yet.
+    /// The newest backup that passed a restore drill, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proved: Option<ProvedBackup>,
-    /// What is not as it should be.
+    /// A description of the current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concern: Option<String>,
 }
 
-/// The copies of a workload's backups in one place.
+/// The status of a workload's backup copies at one destination.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BackupCopies {
-    /// As the policy has it.
+    /// The destination, as written in the policy.
     pub to: String,
-    /// The moment that the newest copy is of.
+    /// The point in time of the newest copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest: Option<Timestamp>,
-    /// Backups that are not there yet.
+    /// The number of backups that have not been copied yet.
     pub missing: u32,
-    /// Why the last try to copy has failed.
+    /// The error from the last copy attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
 
-/// A repository, as it was when it was last written to. All workloads of an environment share one in each place.
+/// A backup repository, as of its last write. The workloads of an environment share one repository per destination.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BackupRepository {
     pub project: Name,
     pub environment: Name,
-    /// The node whose disk it is on; unset: it is elsewhere, where `to` says.
+    /// The node that stores the repository. Unset for a remote repository; see `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// As the policy has it; unset: the agent's own directory.
+    /// The destination, as written in the policy. Unset for the agent's default directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     pub at: Timestamp,
     pub backups: u64,
-    /// What it takes.
+    /// The storage used by the repository.
     pub stored_bytes: u64,
-    /// What is different in its backups, before it is compressed.
+    /// The size of the data after deduplication and before compression.
     pub unique_bytes: u64,
-    /// All its backups together, each as large as when it is restored.
+    /// The sum of the restored sizes of all backups.
     pub restored_bytes: u64,
 }
 
-/// A backup that was restored on trial, all of it, and removed again.
+/// A backup that passed a restore drill: it was fully restored to a temporary location, which was then removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProvedBackup {
     pub id: String,
-    /// The moment its data is of.
+    /// The point in time of the backup.
     pub of: Timestamp,
-    /// When it was restored.
+    /// When the drill ran.
     pub at: Timestamp,
-    /// How long that took.
+    /// How long the restore took.
     pub took: Span,
-    /// The workload's own check was content with it.
+    /// Whether the workload's check command also verified the data.
     pub checked: bool,
 }
 
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryPoint {
-    /// As restic shows it. Its beginning is enough wherever one is named.
+    /// The snapshot ID, as shown by restic. A prefix is accepted wherever an ID is expected.
     pub id: String,
-    /// The moment the data is of.
+    /// The point in time of the data.
     pub at: Timestamp,
     pub node: NodeId,
     pub node_name: String,
     pub volumes: Vec<Name>,
-    /// Directories of that node.
+    /// The host directories included in the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
     pub files: u64,
     pub bytes: u64,
-    /// What it added to the repository.
+    /// The bytes that the backup added to the repository.
     pub stored_bytes: u64,
-    /// How long the workload stood still for it. Unset: it did not, or did not run.
+    /// How long the workload was frozen. Unset if it was not frozen or not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen: Option<Span>,
-    /// Files that could not be read, where its policy lets that be: the backup is partial.
+    /// The number of unreadable files that the policy allowed to be skipped. If nonzero, the backup is partial.
     #[serde(default, skip_serializing_if = "is_none")]
     pub missed: u64,
-    /// Where it is, as the policy had it; unset: in the agent's own directory on the node.
+    /// The destination, as written in the policy at the time. Unset for the agent's default directory on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// The backup that it is a copy of.
+    /// The ID of the original backup, if this is a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
-    /// The log of the database goes on from it: it can be restored as it was at any moment after.
+    /// Whether WAL archiving continues from this backup, which allows point-in-time recovery to any later time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continuous: bool,
 }
@@ -130,16 +130,17 @@ pub enum BackupTask {
     Backup,
     Restore,
     Check,
-    /// Removes what the policy no longer asks for, or nobody wants any more.
+    /// Removes backups that have expired under the retention policy or were deleted by a user.
     Forget,
-    /// Copies backups to a further place.
+    /// Copies backups to an additional destination.
     Copy,
-    /// Restores the newest one on trial, where nothing else is.
+    /// Runs a restore drill: restores the newest backup to an isolated location.
     Drill,
 }
 
-/// `waiting` for its turn or a node; `stopping`: the workload ends first; `working`, until it runs on what was restored in place.
-/// The last three are final; `cancelled`: somebody called it off.
+/// The phase of a backup operation. `waiting`: queued or waiting for a node. `stopping`: the workload is being stopped.
+/// `working`: in progress, which for an in-place restore lasts until the workload runs on the restored data.
+/// `succeeded`, `failed` and `cancelled` (by a user) are final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BackupPhase {
@@ -157,7 +158,7 @@ impl BackupPhase {
     }
 }
 
-/// Something that is done with the backups of a workload.
+/// An operation on a workload's backups, such as a backup, restore or check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BackupRun {
     pub key: WorkloadKey,
@@ -170,122 +171,126 @@ pub struct BackupRun {
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
-    /// What came of it, or why nothing did.
+    /// The result, or the reason for failure.
     pub message: String,
 }
 
-/// How far work on backups is. Nothing while it waits, and once it is over.
+/// The progress of a backup operation. Empty while the operation is waiting and after it ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupProgress {
     pub files: u64,
     pub bytes: u64,
-    /// All there is to do. Of a backup it is a guess: the size of the one before.
+    /// The total bytes to process. For a backup, this is estimated from the previous backup's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_bytes: Option<u64>,
 }
 
-/// `POST …/workloads/{workload}:backup`
+/// The body of `POST …/workloads/{workload}:backup`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupRequest {
-    /// For data that is no workload's: directories of a node, by their whole paths. They are kept under a name that no workload
-    /// has, and the operator of the node says which ones a project may have.
+    /// Absolute paths of host directories to back up, for data that belongs to no workload. The backups are stored
+    /// under a name that no workload uses. The node's operator controls which directories a project may back up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
-    /// With `directories`: the node, by id or name.
+    /// The ID or name of the node that has the `directories`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
 }
 
-/// `POST …/workloads/{workload}:restore`
+/// The body of `POST …/workloads/{workload}:restore`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreRequest {
-    /// Id of the backup, or its beginning.
+    /// The backup ID, or a prefix of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// Instead of `backup`: the newest one of before this time; a database with a log goes on from there, to this moment.
-    /// Without either: the newest.
+    /// An alternative to `backup`: restore the newest backup before this time. A database with WAL archiving is then
+    /// replayed to this exact time. If neither is set, the newest backup is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
-    /// Only these, as paths in the backup (`/data/reports`); restored beside.
+    /// Restore only these paths in the backup, such as `/data/reports`. They are restored as with `beside`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
-    /// Into new volumes, named `VOLUME-restored-NUMBER`; what runs is not touched. Otherwise the workload is stopped, its
-    /// volumes take on what they held, and it is started again.
+    /// Restore into new volumes named `VOLUME-restored-NUMBER` and leave the workload running. Otherwise the workload
+    /// is stopped, its volumes are replaced with the backup, and it is restarted.
     #[serde(default)]
     pub beside: bool,
-    /// With `beside`: into this environment of the project.
+    /// With `beside`, the environment of the same project to restore into.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<Name>,
-    /// With `beside`: on this node, by id or name. It must reach the backups: `backup.to` is no directory of one node.
+    /// With `beside`, the ID or name of the node to restore on. The node must be able to reach the backups, so
+    /// `backup.to` cannot be a node-local directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
 }
 
-/// `POST …/workloads/{workload}:download-backup`
+/// The body of `POST …/workloads/{workload}:download-backup`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DownloadBackupRequest {
-    /// Id of the backup, or its beginning.
+    /// The backup ID, or a prefix of it.
     pub backup: String,
-    /// A file or directory of it: `/data/reports`.
+    /// A file or directory in the backup, such as `/data/reports`.
     pub path: String,
 }
 
-/// A run that was asked for.
+/// The backup operation that a request started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BackupAnswer {
     pub index: u64,
     pub run: BackupRun,
-    /// What is restored.
+    /// The backup being restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<RecoveryPoint>,
 }
 
-/// What a restore would write.
+/// A preview of the data that a restore would write.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RestorePreview {
     pub backup: RecoveryPoint,
     pub files: u64,
     pub bytes: u64,
-    /// How far the log of the database takes it.
+    /// The point that WAL replay would reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<Reached>,
 }
 
-/// `POST …/workloads/{workload}:check-backups`
+/// The body of `POST …/workloads/{workload}:check-backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckBackupsRequest {
-    /// Also read all data, and compare it with what was written.
+    /// Also read all data and verify its integrity.
     #[serde(default)]
     pub read_data: bool,
-    /// Instead of the originals, the copies in this place of `copies_to`; a bucket without its options is enough.
+    /// Check the copies at this destination from `copies_to` instead of the originals. A bucket's options can be
+    /// omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
 }
 
-/// `POST …/workloads/{workload}:drill-backup`
+/// The body of `POST …/workloads/{workload}:drill-backup`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrillBackupRequest {
-    /// Instead of the newest original, the newest copy in this place of `copies_to`; a bucket without its options is enough.
+    /// Use the newest copy at this destination from `copies_to` instead of the newest original. A bucket's options can
+    /// be omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
 }
 
-/// `POST …/workloads/{workload}:remove-backups`
+/// The body of `POST …/workloads/{workload}:remove-backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveBackupsRequest {
-    /// Their ids, or the beginnings of them. Copies in further places go with the backup they are of, and it with any of them.
+    /// Backup IDs or prefixes. Naming a backup or any of its copies removes the backup and all of its copies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
-    /// Instead of `backups`: all there are.
+    /// Remove all backups. An alternative to `backups`.
     #[serde(default)]
     pub all: bool,
-    /// Also if the workload loses more than these backups. Without it that is refused, and the error says what it is.
+    /// Proceed even if the workload would lose more than these backups. Otherwise the request fails, and the error
+    /// explains what would be lost.
     #[serde(default)]
     pub anyway: bool,
 }
@@ -295,47 +300,47 @@ pub struct RemoveBackupsAnswer {
     pub index: u64,
     /// False for a dry run.
     pub changed: bool,
-    /// Of a dry run: the ids of all that would go, without copies.
+    /// For a dry run, the IDs of the backups that would be removed, excluding copies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
-    /// Of a dry run: what the workload would lose besides these backups.
+    /// For a dry run, what the workload would lose in addition to these backups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loses: Vec<String>,
 }
 
-/// What is in a directory of a backup.
+/// The contents of a directory in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupFiles {
     pub entries: Vec<Entry>,
-    /// There are more than are listed.
+    /// Whether the list was truncated.
     pub more: bool,
 }
 
-/// What a repository takes. Backups of all workloads of an environment share one on each node.
+/// The storage usage of a repository. The workloads of an environment share one repository per node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupUsage {
     pub stored_bytes: u64,
     pub backups: u64,
-    /// All backups together, each as large as when it is restored.
+    /// The sum of the restored sizes of all backups.
     pub restored_bytes: u64,
-    /// What is different of that, before it is compressed.
+    /// The size of the data after deduplication and before compression.
     pub unique_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupKeyAnswer {
     pub index: u64,
-    /// When the password was made.
+    /// When the repository password was created.
     pub created_at: Timestamp,
 }
 
-/// What the recovery key comes to, made where it was printed. The key itself is never sent.
+/// A value derived from the recovery key by the client that generated it. The key itself is never sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecoveryKeyRequest {
     /// Base64, 64 bytes.
     pub salt: String,
-    /// Base64, 64 bytes: scrypt of the key and the salt.
+    /// The scrypt hash of the key and the salt: 64 bytes, in base64.
     #[schema(value_type = String, write_only, format = Password)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub derived: crate::secret::SecretValue,
@@ -345,6 +350,6 @@ pub struct RecoveryKeyRequest {
 pub struct RecoveryKey {
     pub created_at: Timestamp,
     pub salt: String,
-    /// SHA-256 of what scrypt makes of the key and the salt, in hex: to test a key that somebody holds.
+    /// The SHA-256 of the scrypt hash of the key and the salt, in hex. Use it to verify a recovery key.
     pub check: String,
 }

@@ -1,4 +1,4 @@
-//! Builds of sources.
+//! API types for builds from source.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -8,7 +8,7 @@ use crate::artifact::Digest;
 use crate::ids::{BuildId, NodeId, WorkloadKey};
 use crate::time::Timestamp;
 
-/// `waiting` for a node that has time; `working` on one.
+/// The phase of a build. `waiting`: no node is free yet. `working`: running on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BuildPhase {
@@ -16,7 +16,7 @@ pub enum BuildPhase {
     Working,
     Succeeded,
     Failed,
-    /// Nobody wants it any more.
+    /// The build is no longer needed.
     Cancelled,
 }
 
@@ -36,22 +36,22 @@ impl BuildPhase {
     }
 }
 
-/// One build. All workloads of a project that want the same made of the same source share it.
+/// A build. Workloads of a project that have the same source and build plan share one build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Build {
     pub id: BuildId,
-    /// The workload it was first wanted for.
+    /// The workload that first requested the build.
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// What the source was taken for: `python`, `node`.
+    /// The detected language, such as `python` or `node`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub language: Option<String>,
     pub phase: BuildPhase,
-    /// Its commands, in their order.
+    /// The build's commands, in order.
     pub steps: Vec<String>,
-    /// At which of them it is, the first being 1, or ended. 0: none has begun.
+    /// The current or final step, starting at 1. It is 0 if no step has started.
     pub step: u32,
-    /// Where it is, or was, carried out.
+    /// The node that runs or ran the build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,11 +61,11 @@ pub struct Build {
     pub started_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
-    /// What it waits for, or why it failed.
+    /// The reason why the build is waiting or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
     pub source: Digest,
-    /// What it made.
+    /// The digest of the resulting artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<Digest>,
 }

@@ -1,4 +1,4 @@
-//! Deployments, plans of them, and the endpoints they move traffic between.
+//! API types for deployments, deployment plans, and the endpoints that deployments shift traffic between.
 
 use std::collections::BTreeMap;
 
@@ -10,54 +10,54 @@ use crate::ids::{AllocId, BuildId, DeploymentId, Name, NodeId, WorkloadKey};
 use crate::spec::ProjectSpec;
 use crate::time::{Span, Timestamp};
 
-/// Where a deployment stands. It goes forward in this order, but for what its strategy has no use for.
+/// The phase of a deployment. Phases advance in this order, skipping those that the strategy does not use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeploymentPhase {
-    /// Its environment is protected or frozen: it has not begun, and the release before runs on as if there was none.
+    /// Not started, because the environment is protected or frozen. The previous release runs unaffected.
     Held,
-    /// What it runs from is being built, and nothing was touched yet.
+    /// The release is being built. Nothing has been changed yet.
     Building,
-    /// Looks whether it can succeed, waits for what it comes after, runs its release command. Nothing was touched yet.
+    /// Checking preconditions, waiting for dependencies and running the release command. Nothing has been changed yet.
     Preparing,
-    /// Waits for room for a copy.
+    /// Waiting for capacity to place a replica.
     #[serde(alias = "running")]
     Placing,
-    /// Copies start.
+    /// Replicas are starting.
     Starting,
-    /// Copies run and have to prove that they are well.
+    /// Replicas are running and must become healthy.
     Health,
-    /// The share of the traffic moves.
+    /// Traffic is shifting to the new release.
     Shifting,
-    /// It has its share of the traffic and must go on well for a while.
+    /// The new release has its share of traffic and must stay healthy for the bake time.
     Baking,
-    /// Waits for promotion, or takes over from the release before.
+    /// Waiting for promotion, or replacing the previous release.
     Promoting,
     #[serde(rename = "done", alias = "succeeded")]
     Succeeded,
-    /// Failed and left as it is.
+    /// Failed, and not rolled back.
     Failed,
-    /// Failed or called off; going back to the release before.
+    /// Failed or aborted, and rolling back to the previous release.
     RollingBack,
-    /// The release before runs again.
+    /// The previous release is running again.
     RolledBack,
     Superseded,
     Cancelled,
 }
 
 impl DeploymentPhase {
-    /// No further change will come.
+    /// Returns whether the deployment has ended.
     pub fn is_final(self) -> bool {
         use DeploymentPhase::*;
         matches!(self, Succeeded | Failed | RolledBack | Superseded | Cancelled)
     }
 
-    /// On its way to the new release.
+    /// Returns whether the deployment is still progressing towards the new release.
     pub fn is_forward(self) -> bool {
         !self.is_final() && self != DeploymentPhase::RollingBack
     }
 
-    /// As people read it: `rolling back`.
+    /// Returns the human-readable name, such as `rolling back`.
     pub fn word(self) -> &'static str {
         use DeploymentPhase::*;
         match self {
@@ -86,71 +86,71 @@ pub struct Deployment {
     #[serde(flatten)]
     pub key: WorkloadKey,
     pub release: u64,
-    /// The release that ran before.
+    /// The previous release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_release: Option<u64>,
     pub phase: DeploymentPhase,
-    /// Since when it is in this phase.
+    /// When the deployment entered the current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Copies of the new release that are ready / that are wanted.
+    /// The number of ready replicas of the new release, out of `wanted`.
     pub ready: u32,
     pub wanted: u32,
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
-    /// It fails at this time unless there is progress before; while it bakes, the time it is through with that.
+    /// The deployment fails at this time unless it makes progress. While baking, this is the end of the bake time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_at: Option<Timestamp>,
-    /// Why it failed, or what it waits for.
+    /// The reason why the deployment failed or is waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
-    /// `deploy`, `restart`, `scale`, `retry`, `rollback`.
+    /// The cause of the deployment: `deploy`, `restart`, `scale`, `retry` or `rollback`.
     pub trigger: String,
-    /// `rolling`, `blue-green`, `canary`.
+    /// The strategy: `rolling`, `blue-green` or `canary`.
     #[serde(default)]
     pub strategy: String,
-    /// Percent of the traffic the new release has; unset: what its copies make of all.
+    /// The percentage of traffic sent to the new release. If unset, traffic is proportional to the number of replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
     /// The steps of a canary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<DeploymentStepView>,
-    /// Somebody paused it.
+    /// Whether a user paused the deployment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// It was promoted, or needs no promotion.
+    /// Whether the deployment was promoted or needs no promotion.
     #[serde(default)]
     pub promoted: bool,
-    /// The copy that runs, or ran, its release command.
+    /// The allocation that runs or ran the release command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_step: Option<AllocId>,
-    /// The build it waits for, or waited for.
+    /// The build that the deployment depends on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<BuildId>,
-    /// Who asked for it, as the audit log calls them: `user ana`, `admin token`.
+    /// The principal that requested the deployment, as named in the audit log: `user ana` or `admin token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
-    /// Who approved it.
+    /// The principal that approved the deployment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
-    /// The release of another environment that it brings.
+    /// The release in another environment that is being promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_from: Option<ReleaseOrigin>,
-    /// What routers counted since its present step began, on both sides.
+    /// Traffic statistics for the old and new release since the current step began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficView>,
-    /// The way so far, oldest first: the first 64 phases and shares.
+    /// The history of phase and traffic weight changes, oldest first. Only the first 64 are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub way: Vec<DeploymentPassed>,
 }
 
-/// What routers counted since the present step began.
+/// Traffic statistics reported by routers since the current step began.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TrafficView {
     pub new: TrafficSide,
     pub old: TrafficSide,
-    /// What it says of the release: `nothing speaks against the new copies`.
+    /// An assessment of the new release, for example `nothing speaks against the new copies`.
     #[serde(default)]
     pub verdict: String,
 }
@@ -158,9 +158,9 @@ pub struct TrafficView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TrafficSide {
     pub requests: u64,
-    /// Of them, answered by a fault of the server or not at all.
+    /// Requests that got a server error or no response.
     pub errors: u64,
-    /// Half of the answers came within so many milliseconds, and 95 of 100; exact to a factor of two.
+    /// Median (p50) latency in milliseconds. `most_within_ms` is the p95. Both are accurate to a factor of two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub half_within_ms: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -168,35 +168,37 @@ pub struct TrafficSide {
 }
 
 impl Deployment {
-    /// Nothing more happens by itself: it has ended, or waits for a person.
+    /// Returns whether the deployment will not progress automatically, because it has ended or is waiting for a user.
     pub fn is_at_rest(&self) -> bool {
         self.phase.is_final() || self.paused || self.awaits_promotion() || self.is_held()
     }
 
-    /// It waits for an approval, or for the end of a freeze. Without a reason nobody has looked yet whether it must.
+    /// Returns whether the deployment is waiting for approval or for a freeze to end. A `Held` deployment without a
+    /// reason has not been evaluated yet.
     pub fn is_held(&self) -> bool {
         self.phase == DeploymentPhase::Held && self.reason.is_some()
     }
 
-    /// It proved itself and waits for somebody to promote it.
+    /// Returns whether the new release is healthy and waiting for a user to promote it.
     pub fn awaits_promotion(&self) -> bool {
         self.phase == DeploymentPhase::Promoting && !self.promoted
     }
 }
 
-/// A phase a deployment entered, or another share of the traffic it got.
+/// A change in a deployment's phase or traffic weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeploymentPassed {
     pub at: Timestamp,
     pub phase: DeploymentPhase,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// How many of 1000 requests went to its release while it had this share, if routers counted any; told once it has another.
+    /// The measured share of requests, per thousand, that the new release received at this weight. Set once the weight
+    /// changes, if routers reported any traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted_permille: Option<u32>,
 }
 
-/// Where a release came from.
+/// The environment and release that a release was promoted from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseOrigin {
     pub environment: Name,
@@ -208,22 +210,22 @@ pub struct ReleaseOrigin {
 pub struct DeploymentStepView {
     pub weight: u32,
     pub bake: Span,
-    /// `waiting`, `current`, `done`.
+    /// The step's status: `waiting`, `current` or `done`.
     pub status: String,
 }
 
-/// `POST /v1/plan`: what a deploy would do.
+/// A preview of a deploy, from `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PlanAnswer {
-    /// State index it was made from.
+    /// The state index that the plan is based on.
     pub index: u64,
-    /// Names the plan: a deploy with it as `if_plan` does the same, or is refused.
+    /// Identifies the plan. A deploy that passes this as `if_plan` either follows the plan or is rejected.
     pub digest: String,
-    /// It was not played through to its end.
+    /// Whether the simulation was truncated before the end of the rollout.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_short: bool,
     pub workloads: Vec<PlannedWorkload>,
-    /// What was planned, so that the plan can be deployed without the file.
+    /// The planned spec, so that the plan can be deployed without the project file.
     pub spec: ProjectSpec,
 }
 
@@ -231,47 +233,48 @@ pub struct PlanAnswer {
 pub struct PlannedWorkload {
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// `create`, `update`, `in_place`, `unchanged`.
+    /// The action: `create`, `update`, `in_place` or `unchanged`.
     pub action: String,
     /// The release that would run.
     pub release: u64,
-    /// State index of the workload's last change; unset: it would be new.
+    /// State index of the workload's last change. Unset for a new workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     pub strategy: String,
     pub changes: Vec<SpecChange>,
-    /// How many copies would come, go, and change as they run.
+    /// The number of replicas that would be placed. `stopped` and `in_place` count those that would be stopped or
+    /// updated in place.
     pub placed: u32,
     pub stopped: u32,
     pub in_place: u32,
-    /// In their order; at most 1000.
+    /// The planned replica changes, in order. At most 1000 are listed.
     pub moves: Vec<PlannedMove>,
-    /// What it would wait for before anything is touched.
+    /// The reason why the deployment would wait before changing anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<ReasonView>,
-    /// Copies that would find no room, and why.
+    /// The replicas that could not be placed, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplaced: Vec<String>,
 }
 
-/// A field of a spec that would be another.
+/// A changed field in a spec.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SpecChange {
-    /// `update.parallel`
+    /// The path of the field, for example `update.parallel`.
     pub field: String,
-    /// As JSON; unset: it was not there.
+    /// The old value as JSON. Unset if the field was absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// A copy that would come, go, or change.
+/// A planned change to one replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedMove {
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub copy: String,
-    /// `place`, `stop`, `in_place`, `release_command`.
+    /// The action: `place`, `stop`, `in_place` or `release_command`.
     pub action: String,
     pub release: u64,
     pub node: NodeId,
@@ -281,62 +284,64 @@ pub struct PlannedMove {
     pub reason: Option<String>,
 }
 
-/// `POST .../workloads/{name}:promote`, `:pause`, `:resume`, `:abort`, `:retry`, `:rollback`
+/// The body of `POST .../workloads/{name}:promote`, `:pause`, `:resume`, `:abort`, `:retry` and `:rollback`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SteerRequest {
-    /// Why, for those who look at it later: one line of at most 500 bytes.
+    /// A reason to record with the action: one line of at most 500 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Of a rollback: the release to go back to. Unset: the one that ran before.
+    /// For a rollback, the release to roll back to. Defaults to the previous release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
 }
 
-/// `GET /v1/endpoints`: where the copies of a workload are reached, for routers.
+/// The addresses of a workload's replicas, for routers. Returned by `GET /v1/endpoints`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EndpointSet {
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// State index at which it last changed.
+    /// State index of the last change to the set.
     pub generation: u64,
     pub endpoints: Vec<Endpoint>,
 }
 
-/// One copy that requests may be sent to.
+/// A replica that can receive requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Endpoint {
     pub alloc: AllocId,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub name: String,
     pub release: u64,
     pub address: String,
-    /// Host port of each port of the spec.
+    /// The host port for each port in the spec.
     pub ports: BTreeMap<String, u16>,
-    /// Its share among those of the set; 0: nothing for now.
+    /// The endpoint's relative share of traffic within the set. An endpoint with weight 0 currently gets none.
     pub weight: u32,
 }
 
-/// `POST /v1/endpoints/acks`: a router has taken on all endpoints up to a generation.
+/// The body of `POST /v1/endpoints/acks`, with which a router confirms that it has applied all endpoints up to a
+/// generation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EndpointAck {
-    /// Names the router among all: 1 to 100 bytes.
+    /// The router's unique name, 1 to 100 bytes.
     pub router: String,
-    /// The `index` of the answer it took the endpoints from.
+    /// The `index` of the response that the endpoints came from.
     pub generation: u64,
-    /// What it counted since it said so last, of each copy; at most 1000.
+    /// Traffic per replica since the router's previous report. At most 1000 entries.
     #[serde(default)]
     pub traffic: Vec<CopyTraffic>,
 }
 
-/// Requests a router sent to one copy.
+/// Statistics of the requests that a router sent to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CopyTraffic {
     pub alloc: AllocId,
     pub requests: u64,
-    /// Of them, answered with a status of 500 or more, or not at all.
+    /// Requests that got a status of 500 or above, or no response.
     #[serde(default)]
     pub errors: u64,
-    /// Answered requests by latency, at most 32 numbers: below 1 ms, below 2 ms, below 4 ms, and so on.
+    /// A latency histogram of completed requests, with at most 32 buckets: below 1 ms, below 2 ms, below 4 ms, and so
+    /// on.
     #[serde(default)]
     pub latency: Vec<u64>,
 }

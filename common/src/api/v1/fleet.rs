@@ -1,4 +1,4 @@
-//! Summaries made by the server, so that an overview is one request however much there is.
+//! API types for server-side summaries, which provide an overview in one request regardless of cluster size.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use utoipa::ToSchema;
 
 use crate::ids::WorkloadKey;
 
-/// `GET /v1/fleet/summary`
+/// An overview of the cluster, from `GET /v1/fleet/summary`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct FleetSummary {
-    /// By what they are doing: `ready`, `deploying`, `degraded`, `stopped`.
+    /// Workload counts by phase: `ready`, `deploying`, `degraded` and `stopped`.
     pub workloads: BTreeMap<String, u32>,
     pub copies_wanted: u32,
     pub copies_ready: u32,
-    /// Copies on nodes that answer, by phase.
+    /// Replica counts by phase, for reachable nodes only.
     pub copies: BTreeMap<String, u32>,
-    /// `up`, `down`, `draining`, `cordoned`
+    /// Node counts by status: `up`, `down`, `draining` and `cordoned`.
     pub nodes: BTreeMap<String, u32>,
     pub deployments_running: u32,
-    /// Workloads that are degraded, the first 20 by name.
+    /// The first 20 degraded workloads, sorted by name.
     pub troubled: Vec<TroubledWorkload>,
-    /// How many more there are.
+    /// The number of degraded workloads that are not listed.
     pub troubled_more: u32,
     pub index: u64,
 }
@@ -36,7 +36,7 @@ pub struct TroubledWorkload {
     pub reason: Option<String>,
 }
 
-/// What workloads are counted by.
+/// The field to group workloads by.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum GroupBy {
@@ -47,7 +47,7 @@ pub enum GroupBy {
     Kind,
 }
 
-/// `GET /v1/workloads:summarize`
+/// Workload counts per group, from `GET /v1/workloads:summarize`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct WorkloadSummary {
     pub groups: BTreeMap<String, WorkloadGroup>,

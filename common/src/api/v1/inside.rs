@@ -1,4 +1,4 @@
-//! Going into copies.
+//! API types for signalling a running replica and reading its health check results.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,29 +6,29 @@ use utoipa::ToSchema;
 use crate::attach::Signal;
 use crate::time::{Span, Timestamp};
 
-/// Asks to send a copy's main process a signal.
+/// A request to send a signal to a replica's main process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignalRequest {
     pub signal: Signal,
 }
 
-/// The last answers of a copy's health checks, oldest first, as far as its agent remembers: 50, since its own start.
+/// A replica's recent health check results, oldest first. The agent keeps the last 50 since it started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckResults {
     pub items: Vec<CheckResult>,
 }
 
-/// One question of a health check, and its answer.
+/// The result of one health check probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckResult {
     pub at: Timestamp,
-    /// `readiness` or `liveness`.
+    /// Either `readiness` or `liveness`.
     pub check: String,
-    /// `GET http://127.0.0.1:20001/healthz`
+    /// The probe that was run, for example `GET http://127.0.0.1:20001/healthz`.
     pub asked: String,
     pub good: bool,
-    /// What came back, shortened: `HTTP 500: no database`.
+    /// The truncated response, for example `HTTP 500: no database`.
     pub answer: String,
     pub took: Span,
 }

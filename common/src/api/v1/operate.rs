@@ -1,4 +1,4 @@
-//! Jobs and their runs; what operators do with nodes.
+//! API types for jobs and their runs, and for node maintenance: drains, labels, pools and rebalancing.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::ids::{AllocId, Name, NodeId, RunId, WorkloadKey};
 use crate::spec::Schedule;
 use crate::time::{Span, Timestamp};
 
-/// What a run is doing.
+/// The phase of a job run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RunPhase {
-    /// For its turn.
+    /// Queued.
     Waiting,
     Active,
     Succeeded,
@@ -23,13 +23,13 @@ pub enum RunPhase {
 }
 
 impl RunPhase {
-    /// No further change will come.
+    /// Returns whether the run has ended.
     pub fn is_final(self) -> bool {
         !matches!(self, RunPhase::Waiting | RunPhase::Active)
     }
 }
 
-/// What started a run.
+/// The cause of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RunTrigger {
@@ -44,21 +44,21 @@ pub struct JobRun {
     pub id: RunId,
     #[serde(flatten)]
     pub key: WorkloadKey,
-    /// Counts the runs of the job from 1.
+    /// The run's sequence number within the job, starting at 1.
     pub number: u64,
     pub trigger: RunTrigger,
     pub phase: RunPhase,
     pub release: u64,
-    /// The instant of the schedule, and the same with its zone.
+    /// The scheduled time. `scheduled_local` is the same time in the schedule's time zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_for: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_local: Option<String>,
-    /// Names of its copies; those that are gone are left out.
+    /// The names of the run's replicas, excluding those that have been removed.
     pub copies: Vec<String>,
     pub copies_wanted: u32,
     pub copies_done: u32,
-    /// Copies placed, and tries that failed.
+    /// The number of replicas placed. `failures` counts the failed attempts.
     pub attempts: u32,
     pub failures: u32,
     pub created_at: Timestamp,
@@ -66,41 +66,41 @@ pub struct JobRun {
     pub started_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
-    /// No copy is placed before.
+    /// The earliest time at which the next replica will be placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<Timestamp>,
-    /// Exit status of the last copy that ended.
+    /// The exit code of the last replica that terminated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<i32>,
-    /// Why it failed, waits or was cancelled.
+    /// The reason why the run failed, is waiting or was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub params: BTreeMap<String, String>,
 }
 
-/// `POST .../workloads/{job}:run`
+/// The body of `POST .../workloads/{job}:run`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunRequest {
-    /// Exactly those the job asks for; each at most 1 KiB.
+    /// Values for exactly the parameters that the job declares. Each is at most 1 KiB.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub params: BTreeMap<String, String>,
-    /// Base64; at most 16 KiB of bytes.
+    /// A base64 payload, at most 16 KiB when decoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
 }
 
-/// Answer to a request for a run, and to its cancelling.
+/// The response to starting or cancelling a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RunAnswer {
     pub index: u64,
     pub run: JobRun,
-    /// False: it was so already.
+    /// False if the run was already in the requested state.
     pub changed: bool,
 }
 
-/// A job in one line.
+/// A summary of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     #[serde(flatten)]
@@ -109,14 +109,14 @@ pub struct Job {
     pub stopped: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// When the schedule starts it next, and the same with its zone.
+    /// The next scheduled time. `next_local` is the same time in the schedule's time zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_local: Option<String>,
     pub waiting: u32,
     pub active: u32,
-    /// Scheduled runs that were not started, and why the last was not.
+    /// The number of scheduled runs that were skipped. `last_skip` gives the reason for the most recent one.
     pub skipped: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_skip: Option<String>,
@@ -124,109 +124,109 @@ pub struct Job {
     pub last_run: Option<JobRun>,
 }
 
-/// How a node is being emptied.
+/// The status of a node drain.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DrainView {
     pub started_at: Timestamp,
-    /// What is left then is stopped.
+    /// The time at which any remaining replicas are stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Timestamp>,
     pub keep_daemons: bool,
-    /// Since when its agent holds no copy any more.
+    /// When the node became empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_at: Option<Timestamp>,
-    /// Copies that are left, at most 100, each with why.
+    /// The remaining replicas, each with a reason. At most 100 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<DrainLeft>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DrainLeft {
-    /// `shop/prod/web-0`
+    /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
     pub why: String,
 }
 
-/// `POST /v1/nodes/{node}:drain`
+/// The body of `POST /v1/nodes/{node}:drain`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// What is left after so long is stopped; unset: never.
+    /// Stop any remaining replicas after this time. If unset, wait indefinitely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Span>,
-    /// Stops everything now, whether there is room elsewhere or not.
+    /// Stop all replicas immediately, even if there is no capacity elsewhere.
     #[serde(default)]
     pub force: bool,
-    /// Daemons stay.
+    /// Leave daemons running.
     #[serde(default)]
     pub keep_daemons: bool,
 }
 
-/// `GET /v1/nodes/{node}:preview-drain`: what a drain would do if nothing else happened.
+/// A preview of a drain in the cluster's current state, from `GET /v1/nodes/{node}:preview-drain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DrainPreview {
     pub node: NodeId,
     pub copies: Vec<DrainFate>,
-    /// Most waves any workload needs.
+    /// The largest number of waves that any workload needs.
     pub waves: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DrainFate {
-    /// `shop/prod/web-0`
+    /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
-    /// `moves`, `waits`, `finishes`, `stops_last` or `stays`.
+    /// The predicted outcome: `moves`, `waits`, `finishes`, `stops_last` or `stays`.
     pub fate: String,
-    /// Name of the node it would move to.
+    /// The name of the node that the replica would move to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Why it would wait.
+    /// The reason why the replica would have to wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonView>,
 }
 
-/// `POST /v1/nodes/{node}:label`: sets labels; null takes one away.
+/// The body of `POST /v1/nodes/{node}:label`, which sets labels. A null value removes the label.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LabelRequest {
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// `POST /v1/nodes/{node}:pool`
+/// The body of `POST /v1/nodes/{node}:pool`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PoolRequest {
-    /// Unset: `default`.
+    /// The node's new pool. Defaults to `default`.
     pub pool: Option<Name>,
 }
 
-/// `POST /v1/rebalance`
+/// The body of `POST /v1/rebalance`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRequest {
-    /// Only say what would move.
+    /// Report the moves without making them.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// `PUT /v1/rebalance`, and part of the answer of `GET /v1/rebalance`.
+/// Rebalancing settings. Set them with `PUT /v1/rebalance` and read them with `GET /v1/rebalance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceSettings {
-    /// It also runs by itself, once in each interval.
+    /// Whether to rebalance automatically, once per interval.
     pub automatic: bool,
-    /// Most copies moved in each interval: 1 to 1000.
+    /// The maximum number of replicas to move per interval, from 1 to 1000.
     pub moves: u32,
-    /// Length of an interval: 1m to 30d.
+    /// The interval, from `1m` to `30d`.
     pub every: Span,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RebalanceAnswer {
     pub index: u64,
-    /// Copies that move, or would.
+    /// The replicas that are being moved, or would be in a dry run.
     pub moves: Vec<RebalanceMove>,
-    /// False: nothing was touched.
+    /// False if nothing was changed.
     pub changed: bool,
     pub settings: RebalanceSettings,
 }
@@ -234,10 +234,10 @@ pub struct RebalanceAnswer {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RebalanceMove {
     pub allocation: AllocId,
-    /// `shop/prod/web-0`
+    /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
     pub from: String,
-    /// Where there is room now; the scheduler has the last word.
+    /// A node that currently has capacity. The scheduler makes the final choice.
     pub to: String,
     pub why: String,
 }

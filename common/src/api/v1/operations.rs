@@ -1,4 +1,4 @@
-//! Long work of every kind in one shape, for programs that wait for it without knowing what it is.
+//! A common representation of long-running operations, so that clients can wait for any kind in the same way.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,14 +6,14 @@ use utoipa::ToSchema;
 use crate::ids::WorkloadKey;
 use crate::time::Timestamp;
 
-/// What is being done. From `backup` on they are of a workload's backups; `forget` removes those that its policy no longer
-/// asks for, `drill` restores one on trial.
+/// The kind of a long-running operation. The kinds from `backup` onwards act on a workload's backups: `forget` applies
+/// the retention policy, and `drill` runs a restore drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OperationKind {
     Deployment,
     Build,
-    /// Of a job.
+    /// A run of a job.
     Run,
     Backup,
     Restore,
@@ -23,40 +23,40 @@ pub enum OperationKind {
     Drill,
 }
 
-/// `waiting`: nothing was done yet. The last three are final.
+/// The state of an operation. `waiting` means that it has not started. `succeeded`, `failed` and `cancelled` are final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OperationState {
     Waiting,
     Working,
     Succeeded,
-    /// Also of a deployment that went back to the release before.
+    /// Includes deployments that were rolled back.
     Failed,
-    /// Somebody called it off, or something newer took its place.
+    /// Cancelled by a user, or superseded by a newer operation.
     Cancelled,
 }
 
-/// One piece of long work.
+/// A long-running operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Operation {
-    /// What it is and the id of that: `deployment-018f…`, `build-…`, `backup-…`.
+    /// The kind and ID of the underlying object, such as `deployment-018f…`, `build-…` or `backup-…`.
     pub id: String,
     pub kind: OperationKind,
     #[serde(flatten)]
     pub key: WorkloadKey,
     pub state: OperationState,
-    /// Where it is, for people: `shifting`, `step 2 of 3`.
+    /// A human-readable stage, such as `shifting` or `step 2 of 3`.
     pub stage: String,
-    /// How much of it is done. Unset where only the node knows.
+    /// The percentage completed. Unset if only the node knows the progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 100)]
     pub percent: Option<u8>,
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
-    /// What it waits for, why it failed, or what came of it.
+    /// The reason why the operation is waiting or failed, or its result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Where there is more to tell: `/v1/deployments/…`.
+    /// The API path with more details, such as `/v1/deployments/…`.
     pub path: String,
 }

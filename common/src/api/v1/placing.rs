@@ -1,4 +1,4 @@
-//! Quotas, pools and volumes; what a node holds.
+//! API types for quotas, node pools, volumes and node resources.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,14 +6,14 @@ use utoipa::ToSchema;
 use crate::ids::{Name, NodeId, WorkloadKey};
 use crate::units::{Bytes, Millicores};
 
-/// `PUT /v1/projects/{project}/quota`, and the same of one environment: the most that may be reserved together.
-/// What is left out has no limit.
+/// The maximum total reservations of a project or environment. Set them with `PUT /v1/projects/{project}/quota` or its
+/// equivalent for an environment. Omitted resources are unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaLimits {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
-    /// Memory requests, not limits.
+    /// The maximum total of memory requests. Memory limits are not counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,7 +24,7 @@ pub struct QuotaLimits {
     pub devices: Option<u32>,
 }
 
-/// What copies that have not ended reserve together.
+/// The total reservations of all replicas that have not terminated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QuotaUsed {
     pub cpu: Millicores,
@@ -38,59 +38,59 @@ pub struct QuotaUsed {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Quota {
     pub project: Name,
-    /// Unset: the whole project.
+    /// Unset for a project-wide quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<Name>,
     pub limits: QuotaLimits,
     pub used: QuotaUsed,
 }
 
-/// How copies are laid out over the nodes of a pool.
+/// The strategy for placing replicas on the nodes of a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PoolLayout {
-    /// The node with the most room.
+    /// Prefer the node with the most free capacity.
     #[default]
     Spread,
-    /// The fullest node that still has room, so that whole nodes stay free.
+    /// Prefer the fullest node that still fits, so that other nodes stay empty.
     BinPack,
 }
 
-/// `PUT /v1/pools/{pool}`
+/// The body of `PUT /v1/pools/{pool}`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PoolSettings {
     pub layout: PoolLayout,
 }
 
-/// Nodes that workloads ask for by one name. A pool is there once a node is in it, or something was set for it.
+/// A named group of nodes that workloads can request. A pool exists if it has a node or has been configured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Pool {
     pub name: String,
     pub layout: PoolLayout,
-    /// False: nothing was set, the layout is the usual one.
+    /// Whether the pool has been configured. If false, it uses the default layout.
     pub set: bool,
     pub nodes: u32,
     pub nodes_up: u32,
-    /// Names of its nodes, at most 100.
+    /// The names of the pool's nodes. At most 100 are listed.
     pub node_names: Vec<String>,
     pub copies: u32,
-    /// What its nodes have for copies, and what of it is reserved.
+    /// The CPU available to replicas on the pool's nodes. `cpu_reserved` is the amount that is reserved.
     pub cpu: Millicores,
     pub cpu_reserved: Millicores,
     pub memory: Bytes,
     pub memory_reserved: Bytes,
 }
 
-/// `PUT /v1/projects/{project}/envs/{env}/volumes/{volume}`
+/// The body of `PUT /v1/projects/{project}/envs/{env}/volumes/{volume}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRequest {
-    /// Name or id of the node it lives on.
+    /// The name or ID of the node that stores the volume.
     pub node: String,
 }
 
-/// A named directory on one node. It outlives copies and releases; nothing but a request deletes it.
+/// A named directory on one node. It outlives replicas and releases, and is deleted only on request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Volume {
     pub project: Name,
@@ -98,26 +98,26 @@ pub struct Volume {
     pub name: Name,
     pub node: NodeId,
     pub node_name: String,
-    /// Its node answers.
+    /// Whether the node is reachable.
     pub node_up: bool,
-    /// Names of the copies that hold it, at most 100.
+    /// The names of the replicas that use the volume. At most 100 are listed.
     pub holders: Vec<String>,
-    /// Workloads whose present release asks for it, at most 100.
+    /// The workloads whose current release requests the volume. At most 100 are listed.
     pub workloads: Vec<WorkloadKey>,
-    /// Nobody holds it or asks for it.
+    /// Whether no replica uses the volume and no workload requests it.
     pub orphan: bool,
-    /// What it holds, about. Unset: no copy has told of it yet, or none holds it.
+    /// The approximate space used. Unset if no replica uses the volume or its usage has not been reported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<Bytes>,
-    /// What it may grow to. Unset: as far as there is room.
+    /// The size limit. If unset, the volume can use all free space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
-    /// Its file system refuses what is beyond; otherwise it is only told.
+    /// Whether the file system enforces the size limit. Otherwise, exceeding it is only reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enforced: bool,
 }
 
-/// Answer to removing a quota, a pool's settings or a volume.
+/// The response to removing a quota, a pool's settings or a volume.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RemoveAnswer {
     pub index: u64,
@@ -125,29 +125,29 @@ pub struct RemoveAnswer {
     pub changed: bool,
 }
 
-/// A device of a node, and who has it.
+/// A device on a node, and the replica that it is assigned to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeDevice {
-    /// `nvidia/gpu/a100`
+    /// The device type, for example `nvidia/gpu/a100`.
     pub kind: String,
     pub id: String,
-    /// Device files of it.
+    /// The paths of the device files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
-    /// The copy it was given to: `shop/prod/web-0`.
+    /// The replica that the device is assigned to, for example `shop/prod/web-0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<String>,
 }
 
-/// A device of a copy's own.
+/// A device assigned exclusively to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AllocationDevice {
-    /// `nvidia/gpu/a100`
+    /// The device type, for example `nvidia/gpu/a100`.
     pub kind: String,
     pub id: String,
 }
 
-/// What of a node is kept for the host itself.
+/// The resources of a node that are reserved for the host itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeReserve {
     pub cpu: Millicores,

@@ -1,4 +1,4 @@
-//! Secrets: what can be told of them.
+//! API types for secrets. Responses contain only metadata.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -7,16 +7,16 @@ use crate::ids::Name;
 use crate::secret::SecretValue;
 use crate::time::Timestamp;
 
-/// `PUT /v1/projects/{project}/envs/{env}/secrets/{secret}`
+/// The body of `PUT /v1/projects/{project}/envs/{env}/secrets/{secret}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretRequest {
-    /// Text of 1 to 65536 bytes without NUL. No answer ever holds it.
+    /// Text of 1 to 65536 bytes, without NUL. The API never returns it.
     #[schema(value_type = String, min_length = 1, write_only, format = Password)]
     #[serde(serialize_with = "crate::secret::sent")]
     pub value: SecretValue,
-    /// Give the new version to all that uses it, a few copies at a time: they are restarted, unless they read it from files that
-    /// may change as they run.
+    /// Roll out the new version to all workloads that use the secret, a few replicas at a time. Replicas are restarted
+    /// unless they read the secret from files that can be updated in place.
     #[serde(default)]
     pub restart: bool,
 }
@@ -30,7 +30,7 @@ pub struct Secret {
     /// The newest version.
     pub version: u64,
     pub created_at: Timestamp,
-    /// All versions kept, oldest first.
+    /// All retained versions, oldest first.
     pub versions: Vec<SecretVersion>,
     pub readers: Vec<SecretReader>,
 }
@@ -41,25 +41,25 @@ pub struct SecretVersion {
     pub created_at: Timestamp,
 }
 
-/// A workload that asks for a secret.
+/// A workload that uses a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretReader {
     pub workload: Name,
-    /// The version its present release was deployed with; unset: it waits for one.
+    /// The version that the current release was deployed with. Unset if the workload is waiting for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }
 
-/// Answer to `PUT`.
+/// The response to setting a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretAnswer {
     pub index: u64,
-    /// Unset: the newest version has this value already.
+    /// False if the newest version already had this value.
     pub changed: bool,
     pub secret: Secret,
-    /// Workloads that are being restarted for it.
+    /// The workloads that are being restarted to use the new version.
     pub restarted: Vec<Name>,
-    /// Workloads whose copies get it in their files as they run.
+    /// The workloads whose replicas receive the new version in their files without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refreshed: Vec<Name>,
 }
