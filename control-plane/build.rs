@@ -1,14 +1,14 @@
-//! Embeds the built console, if there is one: `web/dist/site` becomes a table of files. Without it the binary has a page
-//! that says how to build it, so that Rust builds need no Node. Who makes a binary for others sets [`REQUIRED`].
+//! Embeds the built console (`web/dist/site`) as a table of files. If the console is not built, the binary serves a
+//! page with build instructions instead, so Rust builds do not need Node. Release builds set [`REQUIRE_CONSOLE_ENV`].
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Compressed once by the build of the console.
+/// File extension of the assets that the console build has precompressed.
 const COMPRESSED: &str = "br";
-/// Without the console the build fails where this is set. `scripts/dev` does without: it builds the console first, and a binary that
-/// was built for tests would have to be built anew.
+/// If this variable is set, a missing console fails the build. `scripts/dev` leaves it unset: it builds the console
+/// first, and setting it would force a rebuild of a binary that was built for tests.
 const REQUIRED: &str = "OPTIMUS_REQUIRE_CONSOLE";
 
 fn main() -> io::Result<()> {
@@ -24,7 +24,7 @@ fn main() -> io::Result<()> {
     if files.is_empty() && env::var_os(REQUIRED).is_some_and(|value| !value.is_empty()) {
         println!("cargo::error=the console is not built, and {REQUIRED} is set: run `scripts/web build`, then this again");
     }
-    // Copies are embedded: the console may be built anew while this crate compiles.
+    // Embed copies, because the console may be rebuilt while this crate compiles.
     let out = PathBuf::from(env::var("OUT_DIR").map_err(io::Error::other)?);
     let copies = out.join("console");
     let _ = fs::remove_dir_all(&copies);

@@ -1,11 +1,11 @@
-//! Measures how long writes stop when the leader dies, and when it hands over.
+//! Measures how long writes pause when the leader dies and when it transfers leadership.
 //!
 //! ```text
-//! cargo run --example failover -- [kills] [hand-overs] [servers] [directory]
+//! cargo run --example failover -- [kills] [transfers] [servers] [directory]
 //! ```
-//! All servers run in this process over a `MemoryNetwork`, with their logs on real files (below the directory, or a
-//! temporary one). Writers propose all the time. A gap is the longest time without an acknowledged write around the event.
-//! A killed leader's tasks are aborted where they stand and it is started again from its files afterwards.
+//! All servers run in this process over a `MemoryNetwork`, with their logs in real files (under the directory, or a
+//! temporary one). Writers propose continuously. A gap is the longest time without an acknowledged write around the
+//! event. A killed leader's tasks are aborted, and the server is then restarted from its files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use optimus_control_plane::raft::{Capture, Machine, MemoryNetwork, ProposeError,
 use optimus_host::disk::HostDisk;
 use tokio::task::AbortHandle;
 
-/// Writers that propose at the same time.
+/// Number of concurrent writers.
 const WRITERS: usize = 4;
-/// Longest wait for anything.
+/// Timeout for every wait.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Keeps every number it was told, so that a lost one shows.
+/// State machine that records every applied number, so that lost writes can be detected.
 #[derive(Default)]
 struct Numbers(Arc<Mutex<Vec<u64>>>);
 
@@ -83,7 +83,7 @@ async fn start(id: u64, dir: &Path, network: &MemoryNetwork) -> Result<Server> {
     std::fs::create_dir_all(&dir)?;
     let deadline = Instant::now() + PATIENCE;
     loop {
-        // The log of a killed server is closed by its writer thread a moment later.
+        // Retried, because a killed server's writer thread closes the log a moment later.
         let machine = Numbers::default();
         let numbers = machine.0.clone();
         let disk = Arc::new(HostDisk::open(&dir)?);
@@ -119,7 +119,7 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
     Ok(())
 }
 
-/// Everything acknowledged, and when.
+/// Every acknowledged write, with the time of its acknowledgement.
 type Acknowledged = Arc<Mutex<Vec<(Instant, u64)>>>;
 
 async fn write(writer: u64, servers: Servers, acknowledged: Acknowledged) {

@@ -1,4 +1,5 @@
-//! Requests to agents, as the API sees them. The gateway, which holds the agents' connections or knows who does, answers them.
+//! The interface through which the API sends requests to agents. The gateway implements it, using its own connection to
+//! the agent or relaying through the server that has one.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,28 +18,28 @@ pub use crate::gateway::lines::Lines;
 pub use crate::gateway::totals::Totals;
 pub use crate::gateway::usage::{Measured, NodeUsage};
 
-/// Why an agent did not answer a request.
+/// Error from a request to an agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AgentCallError {
     #[error("the node is not connected to any server that can be reached")]
     NotConnected,
     #[error("the node did not answer in time")]
     TimedOut,
-    /// It is left alone for so long.
+    /// The agent's circuit breaker is open for this much longer.
     #[error("the node has not answered several times, and is asked again in {0}")]
     Silent(Span),
     #[error("the node refused: {0}")]
     Refused(String),
 }
 
-/// An answer that comes as a bounded stream of log chunks; the channel's end is the answer's end.
+/// A response that arrives as a bounded stream of log chunks. The channel closes when the response is complete.
 pub type LogAnswer<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<LogChunk>, AgentCallError>> + Send + 'a>>;
 
 pub type UsagesCall<'a> = Pin<Box<dyn Future<Output = Vec<(NodeId, NodeUsage)>> + Send + 'a>>;
 
 pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryAnswer, AgentCallError>> + Send + 'a>>;
 
-/// A stream into a copy. Dropping it ends what is done there.
+/// An attach stream to a replica. Dropping it ends the remote operation.
 pub struct Inside {
     pub to_agent: FrameWriter,
     pub from_agent: FrameReader,
@@ -46,61 +47,64 @@ pub struct Inside {
 
 pub type AttachCall<'a> = Pin<Box<dyn Future<Output = Result<Inside, AgentCallError>> + Send + 'a>>;
 
-/// How work on backups is going; the last line says how it ended.
+/// Progress events of a backup operation. The last event is the result.
 pub type BackupCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<Line>, AgentCallError>> + Send + 'a>>;
 
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
-/// How a build is going; the last word says how it ended.
+/// Progress updates of a build. The last update is the result.
 pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<build::Word>, AgentCallError>> + Send + 'a>>;
 
-/// Asks agents.
+/// Sends requests to agents.
 pub trait AgentCalls: Send + Sync + 'static {
-    /// Newest figures of every node connected to this server. With `watch`, fresher ones follow for some seconds.
+    /// Returns the latest metrics of every node connected to this server. With `watch`, agents report more often for a
+    /// few seconds.
     fn usages_here(&self, _watch: bool) -> Vec<(NodeId, NodeUsage)> {
         vec![]
     }
-    /// The same of those connected to other servers too, as far as these answer.
+    /// Like [`Self::local_usages`], but includes the nodes of every other server that responds.
     fn usages(&self, watch: bool) -> UsagesCall<'_> {
         let here = self.usages_here(watch);
         Box::pin(async move { here })
     }
-    /// What all nodes together used in the last hour, since this server began.
+    /// Returns the cluster's total resource usage over the last hour, or since this server started.
     fn totals(&self) -> Totals {
         Totals::default()
     }
-    /// What each workload used in the last half hour, since this server began.
+    /// Returns each workload's resource usage over the last half hour, or since this server started.
     fn lines(&self) -> Arc<Lines> {
         Arc::default()
     }
-    /// The history of a node or of one of its allocations.
+    /// Returns the usage history of a node or one of its allocations.
     fn history(&self, _node: NodeId, _request: HistoryRequest) -> HistoryCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Goes into a copy; see [`optimus_common::attach`].
+    /// Attaches to a replica; see [`optimus_common::attach`].
     fn attach(&self, _node: NodeId, _request: Attach) -> AttachCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Has an agent work on backups, or asks how that is going. Dropping the receiver ends the asking, not the work.
+    /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
+    /// operation.
     fn backup(&self, _node: NodeId, _order: Order) -> BackupCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Has an agent get what a workload runs from; returns when it has it. The agent bounds the time.
+    /// Makes an agent download a workload's image or artifact, and returns when it is done. The agent enforces the
+    /// timeout.
     fn fetch(&self, _node: NodeId, _spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Has an agent delete a volume with all that is in it; returns when it is gone.
+    /// Makes an agent delete a volume and its contents, and returns when it is gone.
     fn erase(&self, _node: NodeId, _volume: VolumeErase) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Has an agent carry out a build, or asks how that is going. Dropping the receiver ends the asking, not the work.
+    /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
     fn build(&self, _node: NodeId, _ask: build::Ask) -> BuildCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// What a build prints, as of a copy.
+    /// Streams a build's logs, in the same form as a replica's logs.
     fn build_log(&self, _node: NodeId, _request: BuildLogRequest) -> LogAnswer<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// The output of one allocation, oldest line first. Dropping the receiver ends the request.
+    /// Streams an allocation's logs, oldest line first. Dropping the receiver ends the request.
     fn logs(&self, node: NodeId, request: LogRequest) -> LogAnswer<'_>;
 }

@@ -1,4 +1,4 @@
-//! Keeps what the replicated state says of this server true, and notices when this server no longer belongs.
+//! Keeps this server's row in the replicated state up to date, and detects when the server has left the cluster.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use tokio_util::sync::CancellationToken;
 use crate::store::Store;
 
 const RETRY: Duration = Duration::from_millis(500);
-/// A server that is to leave and hears no leader for so long says why it does not end.
+/// A leaving server that hears from no leader for this long logs why it is still running.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Who this server is.
+/// The details that this server registers about itself.
 #[derive(Clone)]
 pub struct Announcement {
     pub server: u64,
     pub facts: ServerFacts,
     pub key_fingerprint: [u8; 32],
-    /// It has the only vote: it made the cluster, or goes on alone after a recovery, and the state may not know it yet.
+    /// This server is the only voter: it created the cluster or was recovered alone, so the state may not list it yet.
     pub alone: bool,
 }
 
@@ -26,7 +26,7 @@ fn says(row: &ServerRow, facts: &ServerFacts) -> bool {
     (&row.name, &row.address, &row.api, &row.version, &row.level) == (name, address, api, version, level)
 }
 
-/// Runs until `shutdown`, or until this server has left the cluster: then it tells how.
+/// Runs until `shutdown`, or until this server has left the cluster, in which case it returns the reason.
 pub async fn run(store: Store, own: Announcement, shutdown: CancellationToken) -> Option<String> {
     let mut applied = store.applied();
     let mut belonged = false;
@@ -41,7 +41,7 @@ pub async fn run(store: Store, own: Announcement, shutdown: CancellationToken) -
                 (!says(row, &own.facts)).then(|| Command::ServerUp { id, server: own.facts.clone() })
             }
             None if belonged => return Some(format!("server {id} was removed from the cluster")),
-            // Otherwise the state is still on its way to where this server is in it.
+            // In any other case, the local state has not yet caught up to the entry that admits this server.
             None if own.alone && state.cluster.is_some() && state.servers.is_empty() => {
                 let key_fingerprint = own.key_fingerprint.to_vec();
                 Some(Command::AdmitServer { token: None, server: own.facts.clone(), key_fingerprint })
@@ -70,8 +70,10 @@ pub async fn run(store: Store, own: Announcement, shutdown: CancellationToken) -
     }
 }
 
-/// Waits until this server has no vote any more; false: until `shutdown`. Only its own log proves it. A leader that is not heard may be
-/// down, and then the others may need this server's vote and its data to go on.
+/// Waits until this server has lost its vote. Returns false on `shutdown`.
+///
+/// Only the server's own log counts as proof. A silent leader may be down, and the others may then need this server's
+/// vote and data to make progress.
 async fn has_left(store: &Store, shutdown: &CancellationToken) -> bool {
     let clock = &store.env.clock;
     let began = clock.monotonic();
@@ -84,7 +86,8 @@ async fn has_left(store: &Store, shutdown: &CancellationToken) -> bool {
         let waited = clock.monotonic().saturating_sub(began);
         let silent = status.leader_age.map_or(waited, |age| age.min(waited));
         if !explained && !status.is_leader && silent > LEAVE_PATIENCE {
-            // One that could not be reached as it was taken out is told nothing more, and only the others know.
+            // A server that was unreachable during its removal receives no more entries, so only the others know about
+            // the removal.
             tracing::warn!(
                 "this server is to leave and hears no leader: as far as it knows it has NOT left, and its data must stay; \
                  once `optimus cluster members` does not list it any more, stop it and remove its data"
@@ -114,7 +117,7 @@ mod tests {
     use super::*;
     use crate::store::{Consensus, ConsensusStatus, ProposeError};
 
-    /// Tokio's clock, which the tests have pass at once.
+    /// A clock backed by Tokio's time, which the tests pause and auto-advance.
     struct Virtual(Instant);
 
     impl Clock for Virtual {
@@ -129,7 +132,7 @@ mod tests {
         }
     }
 
-    /// Server 2 is to leave, and nobody leads.
+    /// Fake consensus in which server 2 is leaving and there is no leader.
     struct Leaving {
         state: Arc<State>,
         is_voteless: AtomicBool,

@@ -1,7 +1,7 @@
-//! The leader's part in backups: gives runs their turn, and asks agents to work on them.
+//! The leader's backup loop: starts queued runs and sends them to agents.
 //!
-//! [`optimus_core::backups`] decides. A run that is under way is asked for again and again, by whoever leads: its agent
-//! knows it by its id, begins it once, and tells how it is going.
+//! [`optimus_core::backups`] makes the decisions. The current leader repeats the request for a run in progress. The
+//! agent identifies the run by its id, starts it only once and reports its progress.
 
 mod keys;
 pub mod logs;
@@ -23,12 +23,12 @@ pub use self::orders::order_of;
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
-/// Longest time between two looks, and the shortest: every change of the state brings one.
+/// Maximum and minimum time between passes. Every state change triggers a pass.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(200);
-/// Pause before an agent that did not answer is asked again.
+/// Pause before retrying an agent that did not respond.
 const ASK_AGAIN: Duration = Duration::from_secs(3);
-/// Longest silence of an agent that works: it says something every second.
+/// Longest silence allowed from a working agent, which reports every second.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until `shutdown`.
@@ -51,7 +51,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, shutdown
                 }
             }
         } else if !asked.is_empty() {
-            asking.abort_all(); // their agents go on
+            asking.abort_all(); // the agents keep working
             asked.clear();
         }
         let wait = wake_at.map_or(LOOK_AT_LEAST_EVERY, |at: Timestamp| {
@@ -63,7 +63,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, shutdown
                 Ok(ended) => drop(asked.remove(&ended)),
                 Err(error) if error.is_panic() => {
                     tracing::error!(%error, "following a backup broke down");
-                    asked.clear(); // whichever it was is asked for again; the others are known to their agents
+                    asked.clear(); // the failed task is unknown, so request all again; agents ignore duplicates
                     store.env.clock.sleep(ASK_AGAIN).await;
                 }
                 Err(_) => {}
@@ -79,7 +79,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, shutdown
     }
 }
 
-/// Commits the steps. Before a run begins, its environment has a key.
+/// Commits the steps. Creates the environment's backup key first if a new run needs it.
 async fn act(store: &Store, keys: &Keys, steps: Vec<(WorkloadKey, BackupStep)>) -> Result<(), String> {
     for (key, step) in steps {
         let state = store.state();
@@ -93,10 +93,10 @@ async fn act(store: &Store, keys: &Keys, steps: Vec<(WorkloadKey, BackupStep)>) 
     Ok(())
 }
 
-/// A run, and whether its agent is to be told that nobody wants it any more.
+/// A run's id, and whether the request to its agent is a cancellation.
 type Asked = (RunId, bool);
 
-/// Asks the agent until it is over, and says what came of it.
+/// Requests the run from its agent until it ends, then commits the outcome.
 async fn follow(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, key: WorkloadKey, run: Arc<BackupRun>) -> Asked {
     let clock = store.env.clock.clone();
     let mut heard = clock.monotonic();
@@ -109,7 +109,7 @@ async fn follow(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, key: Work
             Err(error) => {
                 tracing::info!(workload = %key, run = run.number, %error, "the agent of a backup is asked again");
                 if clock.monotonic().saturating_sub(asked) > 2 * SILENCE_MAX {
-                    heard = clock.monotonic(); // it had been telling
+                    heard = clock.monotonic(); // the agent was reporting until recently
                 }
                 clock.sleep(ASK_AGAIN).await;
             }
@@ -129,7 +129,7 @@ async fn follow(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, key: Work
                 break;
             }
             Ok(_) => break,
-            Err(_) if !store.status().is_leader => break, // the next one asks the agent, which still knows
+            Err(_) if !store.status().is_leader => break, // the next leader gets the result from the agent
             Err(_) => store.env.clock.sleep(ASK_AGAIN).await,
         }
     }
@@ -165,7 +165,7 @@ async fn ask(store: &Store, agents: &dyn AgentCalls, keys: &Keys, key: &Workload
     }
 }
 
-/// Waits for the end of an order.
+/// Sends a backup request and waits for its final event.
 pub async fn last_word(agents: &dyn AgentCalls, node: NodeId, order: Order) -> Result<Line, AgentCallError> {
     let mut lines = agents.backup(node, order).await?;
     loop {

@@ -1,7 +1,7 @@
-//! The circuit breakers of one server: around what it forwards to the leader, asks of agents and tells webhooks.
+//! One server's circuit breakers, for requests to the leader, to agents and to webhooks.
 //!
-//! Whoever does not answer again and again is not waited for by every request anew: they are told at once, and one of them
-//! tries. Only those something is known against are held.
+//! After a downstream fails repeatedly, requests to it fail fast and a single probe is let through. Only downstreams
+//! with recorded failures are tracked.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,17 +19,17 @@ use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
 
-/// Who is asked. Another leader is another one: what is known against the last says nothing of it.
+/// The target of a request. Each leader has its own breaker, because one leader's failures say nothing about the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Downstream {
-    /// By its Raft id; none while nobody leads.
+    /// The leader's Raft id, or `None` while there is no leader.
     Leader(Option<u64>),
     Agent(NodeId),
     Webhook(Name),
 }
 
 impl Downstream {
-    /// Its kind, for figures: ids are without number.
+    /// The metric label. Ids are not used, because their cardinality is unbounded.
     fn kind(&self) -> &'static str {
         match self {
             Downstream::Leader(_) => "leader",
@@ -50,6 +50,7 @@ impl fmt::Display for Downstream {
     }
 }
 
+/// The set of circuit breakers, keyed by downstream.
 pub struct Breakers {
     clock: Arc<dyn Clock>,
     held: Mutex<BTreeMap<Downstream, Breaker>>,
@@ -64,7 +65,7 @@ impl Breakers {
     }
 
     /// # Errors
-    /// When its name is taken.
+    /// Fails if the metric name is already registered.
     pub fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
         registry.register(Box::new(self.open.clone()))
     }
@@ -73,10 +74,10 @@ impl Breakers {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether to ask now; if so, say what came of it with [`Breakers::tell`].
+    /// Checks whether a request may be sent now. If so, report its result with [`Breakers::record`].
     ///
     /// # Errors
-    /// How long to leave it alone.
+    /// Returns the time to wait if the breaker is open.
     pub fn ask(&self, of: &Downstream) -> Result<(), Duration> {
         let mut held = self.held();
         match held.get_mut(of) {
@@ -85,15 +86,16 @@ impl Breakers {
         }
     }
 
-    /// The same for who may be gone before the answer comes.
+    /// Like [`Breakers::try_acquire`], for callers that may be cancelled before the response arrives.
     ///
     /// # Errors
-    /// How long to leave it alone.
+    /// Returns the time to wait if the breaker is open.
     pub fn begin<'a>(&'a self, of: &'a Downstream) -> Result<Asked<'a>, Duration> {
         self.ask(of)?;
         Ok(Asked { breakers: self, of: Some(of) })
     }
 
+    /// Records whether the downstream responded.
     pub fn tell(&self, of: &Downstream, answered: bool) {
         let mut held = self.held();
         if answered && !held.contains_key(of) {
@@ -109,14 +111,14 @@ impl Breakers {
         if breaker.is_fine() {
             held.remove(of);
         }
-        // Leaders of the past are nobody's concern.
+        // Drop the breakers of former leaders.
         if let Downstream::Leader(_) = of {
             held.retain(|other, _| !matches!(other, Downstream::Leader(_)) || other == of);
         }
         self.count(&held, of.kind());
     }
 
-    /// What is known against somebody no longer counts.
+    /// Discards the failures recorded for a downstream.
     pub fn forget(&self, of: &Downstream) {
         let mut held = self.held();
         if held.remove(of).is_some() {
@@ -129,14 +131,14 @@ impl Breakers {
         self.open.with_label_values(&[kind]).set(open as i64);
     }
 
-    /// Those that are not closed.
+    /// Returns the breakers that are not closed.
     pub fn open(&self) -> Vec<(Downstream, Stand)> {
         self.held().iter().map(|(of, breaker)| (of.clone(), breaker.stand())).filter(|(_, stand)| *stand != Stand::Closed).collect()
     }
 }
 
-/// Somebody who is being asked. Dropped without a word of what came of it, the next one may ask at once: requests end with the
-/// patience of their clients.
+/// Permission for one request. If it is dropped without a result, the next caller may probe immediately, because
+/// requests are cancelled whenever their clients give up.
 pub struct Asked<'a> {
     breakers: &'a Breakers,
     of: Option<&'a Downstream>,
@@ -159,7 +161,8 @@ impl Drop for Asked<'_> {
     }
 }
 
-/// A store whose way to the leader is guarded. For requests of users, of which there may be many.
+/// Wraps a store so that requests to the leader pass through a circuit breaker. Used for user requests, which can be
+/// numerous.
 pub fn guarded(store: &Store, breakers: Arc<Breakers>) -> Store {
     let server = store.status().server;
     store.wrapped(|inner| Arc::new(Guarded { inner, breakers, server }))
@@ -168,12 +171,12 @@ pub fn guarded(store: &Store, breakers: Arc<Breakers>) -> Store {
 struct Guarded {
     inner: Arc<dyn Consensus>,
     breakers: Arc<Breakers>,
-    /// This one, by its Raft id.
+    /// This server's Raft id.
     server: u64,
 }
 
 impl Guarded {
-    /// Asks the leader, if it may be asked. On the leader itself nothing is forwarded.
+    /// Sends a request to the leader if its breaker allows it. On the leader itself, the breaker is bypassed.
     async fn ask<T>(&self, asked: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
         let leader = self.inner.leader();
         if leader == Some(self.server) {
@@ -182,7 +185,7 @@ impl Guarded {
         let leader = Downstream::Leader(leader);
         let asking = self.breakers.begin(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
         let answer = asked.await;
-        // Too much to do, and being about to stop, are answers too.
+        // "Overloaded" and "stopping" count as responses.
         let silent = matches!(answer, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
         asking.tell(!silent);
         answer
@@ -230,7 +233,7 @@ mod tests {
 
     use super::*;
 
-    /// Follows a leader that never answers.
+    /// Fake follower whose leader never responds.
     struct Silent(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
     impl Consensus for Silent {
         fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
@@ -266,14 +269,14 @@ mod tests {
         }
         assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES, "asked although it is open");
         assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), Stand::Open)]);
-        // Another leader is asked at once.
+        // A new leader is tried immediately.
         silent.1.store(3, std::sync::atomic::Ordering::Relaxed);
         assert!(store.confirm().await.is_err());
         assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES + 1);
         assert!(breakers.open().is_empty());
     }
 
-    /// Stands still until it is set: seconds.
+    /// A clock that advances only when it is set, in seconds.
     #[derive(Default)]
     struct Hands(std::sync::atomic::AtomicU64);
     impl Clock for Hands {

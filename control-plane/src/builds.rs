@@ -1,7 +1,7 @@
-//! The leader's part in builds: gives them to nodes, and asks their agents how they are going.
+//! The leader's build loop: assigns builds to nodes and follows their progress.
 //!
-//! [`optimus_core::builds`] decides. A build that is under way is asked for again and again, by whoever leads: its agent knows
-//! it by its id, begins it once, and tells how it is going.
+//! [`optimus_core::builds`] makes the decisions. The current leader repeats the request for a build in progress. The
+//! agent identifies the build by its id, starts it only once and reports its progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
-/// Longest time between two looks, and the shortest: every change of the state brings one.
+/// Maximum and minimum time between passes. Every state change triggers a pass.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 const LOOK_AT_MOST_EVERY: Duration = Duration::from_millis(100);
-/// Pause before an agent that did not answer is asked again.
+/// Pause before retrying an agent that did not respond.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs until `shutdown`.
@@ -46,7 +46,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, shutdown: Cancellati
                 }
             }
         } else if !asked.is_empty() {
-            asking.abort_all(); // their agents go on for a while, until the next leader asks
+            asking.abort_all(); // the agents keep building for a while, until the next leader takes over
             asked.clear();
         }
         let wait = wake_at.map_or(LOOK_AT_LEAST_EVERY, |at: Timestamp| {
@@ -58,7 +58,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, shutdown: Cancellati
                 Ok(one) => drop(asked.remove(&one)),
                 Err(error) if error.is_panic() => {
                     tracing::error!(%error, "following a build broke down");
-                    asked.clear(); // whichever it was is asked for again; the others are known to their agents
+                    asked.clear(); // the failed task is unknown, so request all again; agents ignore duplicates
                     store.env.clock.sleep(ASK_AGAIN).await;
                 }
                 Err(_) => {}
@@ -74,7 +74,7 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, shutdown: Cancellati
     }
 }
 
-/// Asks the agent until the build is over or not its business any more. Everything it says is committed.
+/// Follows a build until it ends or is no longer assigned to `node`, and commits everything the agent reports.
 async fn follow(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, build: Arc<Build>) -> (BuildId, NodeId) {
     let id = build.id;
     let mut applied = store.applied();
@@ -88,7 +88,7 @@ async fn follow(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, build: 
     };
     tokio::select! {
         () = gone => {
-            // An agent that does not hear this stops by itself, as nobody asks any more.
+            // An agent that misses this message stops automatically once no server requests the build.
             let _ = agents.build(node, Ask::Stop(id)).await;
         }
         () = ask(&store, &*agents, node, &build) => {}
@@ -116,7 +116,7 @@ async fn ask(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build
     }
 }
 
-/// The last word of the agent, or the one after which it fell silent.
+/// Requests the build and commits its progress. Returns the last update received before the stream ended.
 async fn listen(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) -> Result<Word, AgentCallError> {
     let Build { id, key, source, dir, plan, .. } = build;
     let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
@@ -127,7 +127,7 @@ async fn listen(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Bu
         if let Word::Step(step) = word
             && step > 0
         {
-            // Nothing depends on it, so a step that is not committed is not told again.
+            // Nothing depends on progress updates, so a failed commit is not retried.
             if let Err(error) = store.propose_leading(Command::Build { id: *id, step: BuildStep::Reach { node, step } }).await {
                 tracing::debug!(build = %id, %error, "a step of a build was not noted");
             }

@@ -1,4 +1,4 @@
-//! The cluster as its leader sees it, and who shall lead: asked on any server, answered by the leader.
+//! Cluster status and leadership transfer. Any server accepts these requests and forwards them to the leader.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,16 +18,16 @@ use crate::raft::{Machine, PeerError, PeerRpc, RaftNode};
 use crate::rate_shares::{Busy, RateShares};
 use crate::store::Store;
 
-/// Longest wait for the leader's answer; a hand-over takes much less.
+/// Timeout for the leader's response. A leadership transfer takes much less.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// The same for a report, which a person waits for, and which can be made without the leader.
+/// Timeout for a status report. It is shorter because a user is waiting and the report can be built without the leader.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
-/// Longest wait for each server when none leads.
+/// Timeout for probing each server when there is no leader.
 const SURVEY_WITHIN: Duration = Duration::from_secs(1);
-/// A server that the leader heard within this is alive.
+/// A server is alive if the leader has heard from it within this time.
 pub const ALIVE: Duration = Duration::from_secs(3);
 
-/// Why the leader did not answer, or not as asked.
+/// Error from a cluster administration request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
     #[error("no server leads at the moment: {0}")]
@@ -38,25 +38,26 @@ pub enum AdminError {
 
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, AdminError>> + Send + 'a>>;
 
-/// Looks at and changes the servers. The API asks it.
+/// Operations on the set of servers, used by the API.
 pub trait ClusterAdmin: Send + Sync + 'static {
     fn report(&self) -> Answer<'_, Report>;
-    /// Makes `to`, or the server with most of the log, the leader; gives who leads.
+    /// Transfers leadership to `to`, or by default to the server with the longest log. Returns the new leader.
     fn transfer(&self, to: Option<u64>) -> Answer<'_, u64>;
-    /// Tells the leader who asks much of this server; gives what they asked of the others.
+    /// Reports this server's heaviest API users to the leader, and returns the request counts that the other servers
+    /// reported.
     fn share_rates(&self, _busy: Busy) -> Answer<'_, Busy> {
         Box::pin(async { Ok(vec![]) })
     }
-    /// Makes another root key, gives it to every server, and gives the command that brings it into use.
+    /// Generates a new root key, distributes it to every server and returns the command that activates it.
     fn next_root_key(&self) -> Answer<'_, Rewrap> {
         Box::pin(async { Err(AdminError::Refused("this server holds no root key".into())) })
     }
 }
 
-/// What only the leader knows, or without one what a server finds out by itself.
+/// Membership and replication status as the leader sees it or, without a leader, as one server probed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// 0: none.
+    /// 0 if there is no leader.
     pub leader: u64,
     pub term: u64,
     pub last_log: u64,
@@ -67,9 +68,9 @@ pub struct Report {
 pub struct MemberReport {
     pub id: u64,
     pub voter: bool,
-    /// Milliseconds since it answered; 0 for the server that reports.
+    /// Milliseconds since the member last responded; 0 for the reporting server.
     pub silent_ms: Option<u64>,
-    /// Entries it is behind.
+    /// Replication lag in log entries.
     pub behind: Option<u64>,
 }
 
@@ -80,13 +81,13 @@ enum Request {
         to: Option<u64>,
     },
     Clock,
-    /// Keep this root key; it may come into use.
+    /// Store this root key, which may become the active one.
     HoldRootKey(Secret),
-    /// Who asks much of the server that sends this.
+    /// The sender's heaviest API users.
     Rates(Busy),
 }
 
-/// The text of a root key on its way from one server to another.
+/// A root key in text form, in transit between servers. `Debug` redacts it.
 #[derive(Serialize, Deserialize)]
 struct Secret(Vec<u8>);
 
@@ -103,19 +104,19 @@ enum Reply {
     NotLeader,
     Refused(String),
     Clock(Timestamp),
-    /// Fingerprint of the root key that is held now.
+    /// Fingerprint of the root key that was just stored.
     Held(Vec<u8>),
-    /// What they asked of the others.
+    /// The request counts that the other servers reported, summed by user.
     Rates(Busy),
 }
 
-/// The answer to `body` if it tells who asks much of the server `from`.
+/// Returns the reply to `body` if it is a `Rates` request from server `from`.
 pub fn rates_answer(from: u64, body: &[u8], shares: &RateShares) -> Option<Bytes> {
     let Ok(Request::Rates(busy)) = codec::from_msgpack(body) else { return None };
     Some(codec::to_msgpack(&Reply::Rates(shares.tell(from, busy))).into())
 }
 
-/// The answer to `body` if it asks this server to keep a root key.
+/// Returns the reply to `body` if it asks this server to store a root key.
 pub fn key_answer(body: &[u8], identity: &Identity) -> Option<Bytes> {
     let Ok(Request::HoldRootKey(text)) = codec::from_msgpack(body) else { return None };
     let reply = match identity.hold_root_key(&text.0) {
@@ -125,12 +126,12 @@ pub fn key_answer(body: &[u8], identity: &Identity) -> Option<Bytes> {
     Some(codec::to_msgpack(&reply).into())
 }
 
-/// [`RaftAdmin`] of a server with an identity.
+/// Extends [`RaftAdmin`] with the operations that need the server's identity.
 pub struct ServerAdmin<M: Machine> {
     pub raft: RaftAdmin<M>,
     pub identity: Arc<Identity>,
     pub store: Store,
-    /// Of use while this server leads.
+    /// Used only while this server is the leader.
     pub shares: Arc<RateShares>,
 }
 
@@ -185,12 +186,12 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
     }
 }
 
-/// The answer to `body` if it asks for this server's wall clock, which is `now`.
+/// Returns `now` as the reply to `body` if it asks for this server's wall clock.
 pub fn clock_answer(body: &[u8], now: Timestamp) -> Option<Bytes> {
     matches!(codec::from_msgpack(body), Ok(Request::Clock)).then(|| codec::to_msgpack(&Reply::Clock(now)).into())
 }
 
-/// The answers of one server.
+/// The administration operations that need only a Raft node.
 pub struct RaftAdmin<M: Machine>(pub RaftNode<M>);
 
 impl<M: Machine> RaftAdmin<M> {
@@ -205,13 +206,14 @@ impl<M: Machine> RaftAdmin<M> {
         }
     }
 
-    /// Who answers this server when none leads: whoever looks at a cluster without quorum must see whom to bring back.
+    /// Probes every member when there is no leader, so that an operator can see which servers to bring back to regain
+    /// quorum.
     async fn survey(&self) -> Report {
         let status = self.0.status();
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
         let ask = async |id: u64| {
             let me = id == status.node_id;
-            // Any answer is a sign of life, also that of a server that is still starting.
+            // Any response shows that the server is alive, even if it is still starting.
             let answers = me || self.0.ask(id, PeerRpc::Admin, body.clone(), SURVEY_WITHIN).await.is_ok();
             MemberReport { id, voter: status.voters.contains(&id), silent_ms: answers.then_some(0), behind: None }
         };
@@ -219,7 +221,7 @@ impl<M: Machine> RaftAdmin<M> {
         Report { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
     }
 
-    /// The wall clock of the leader, another server, as it answered.
+    /// Queries the wall clock of the leader, which must be another server.
     pub async fn leaders_clock(&self, within: Duration) -> Result<Timestamp, AdminError> {
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
         let bytes = self.0.ask_leader(PeerRpc::Admin, body, within).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
@@ -229,7 +231,7 @@ impl<M: Machine> RaftAdmin<M> {
         }
     }
 
-    /// Answers a peer that takes this server for the leader.
+    /// Handles a request from a peer that believes this server is the leader.
     pub async fn handle(&self, body: &[u8]) -> Result<Bytes, PeerError> {
         let request = codec::from_msgpack(body).map_err(|e| PeerError::Refused(format!("admin request: {e}")))?;
         Ok(codec::to_msgpack(&self.answer(request).await).into())
@@ -240,7 +242,7 @@ impl<M: Machine> RaftAdmin<M> {
             return Reply::NotLeader;
         }
         match request {
-            // Answered before it comes here, as every server has a clock.
+            // Once the server has started, these are handled before they reach this point.
             Request::Clock | Request::HoldRootKey(_) | Request::Rates(_) => Reply::Refused("this server is still starting".into()),
             Request::Report => Reply::Report(report(&self.0.status())),
             Request::Transfer { to } => match self.0.transfer_leader(to).await {
@@ -297,7 +299,7 @@ fn report(status: &crate::raft::Status) -> Report {
     Report { leader: status.node_id, term: status.term, last_log: end, members: status.members.keys().map(member).collect() }
 }
 
-/// What the leader reported beside what the state says; none before the cluster exists.
+/// Combines the leader's report with the state. Returns `None` before the cluster exists.
 pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
     let cluster = state.cluster.as_ref()?;
     let servers: Vec<ServerView> = state
@@ -346,10 +348,10 @@ pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
     })
 }
 
-/// Most nodes that are named.
+/// Maximum number of nodes named in a warning.
 const NODES_NAMED: usize = 5;
 
-/// What comes when a restored cluster goes on.
+/// Warns that a restored cluster is on hold, and lists the unknown replicas that resuming will stop.
 fn at_rest(state: &State) -> Option<String> {
     let rest = state.cluster.as_ref()?.rest.as_ref()?;
     let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -366,7 +368,7 @@ fn at_rest(state: &State) -> Option<String> {
     ))
 }
 
-/// Backups that are lost together with the servers.
+/// Warns that, without a recovery key, losing the servers would make the backups unreadable.
 fn no_recovery_key(state: &State) -> Option<String> {
     let lost = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
     lost.then(|| {
@@ -393,10 +395,10 @@ fn rotation(state: &State) -> Option<CaRotation> {
     })
 }
 
-/// Most clocks that are named.
+/// Maximum number of clock skew warnings that name a host.
 const CLOCKS_MAX: usize = 5;
 
-/// Whose clock is off.
+/// Warns about servers and nodes with clock skew, largest first.
 fn clocks(state: &State) -> Vec<String> {
     let servers = state.servers.values().filter_map(|s| Some((format!("server {} ({})", s.id, s.name), s.clock_skew_ms?)));
     let nodes = state.nodes.values().filter(|n| n.up).filter_map(|n| Some((n.facts.name.clone(), n.clock_skew_ms?)));

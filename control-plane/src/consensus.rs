@@ -1,4 +1,5 @@
-//! Joins the pure state of `optimus-core` to Raft: the machine Raft drives, and the [`Consensus`] others use.
+//! Connects the pure state of `optimus-core` to Raft: the state machine that Raft drives, and the [`Consensus`]
+//! implementation.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -13,38 +14,38 @@ use tokio::sync::watch;
 use crate::raft::{self, Machine, RaftNode};
 use crate::store::{Consensus, ConsensusStatus, ProposeError};
 
-/// Longest a proposal may take before the caller is told.
+/// Timeout for a proposal.
 const WRITE_DEADLINE: Duration = Duration::from_secs(10);
-/// Longest a linearizable read may take.
+/// Timeout for a linearizable read.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
-/// What a caller without a leader is told to wait. An election takes one to two seconds.
+/// Retry delay suggested to callers when there is no leader. An election takes one to two seconds.
 const RETRY_AFTER: Span = Span::secs(1);
 
-/// States kept behind the newest, one for each log entry. They share all that did not change.
+/// Number of recent states to keep, one per log entry. They share all unchanged data.
 const STEPS_KEPT: usize = 128;
 
-/// The state as readers see it: replaced after each batch of applies.
+/// The state that readers see. It is replaced after each batch of entries is applied.
 struct Published {
     state: RwLock<Arc<State>>,
-    /// The states after each of the last log entries, the newest included.
+    /// The state after each recent log entry, including the newest.
     steps: Mutex<VecDeque<Arc<State>>>,
     index: watch::Sender<u64>,
 }
 
-/// Sees what happens to the state of one server, as it happens. For the simulator.
+/// Observes every change to one server's state. Used by the simulator.
 pub trait Observer: Send + Sync + 'static {
     /// A proposal was applied; `state` is the state after it.
     fn applied(&self, index: u64, proposal: &Proposal, answer: &Applied, state: &State);
-    /// The state was replaced by a snapshot's.
+    /// The state was restored from a snapshot.
     fn restored(&self, state: &State);
 }
 
 /// Applies committed proposals to the state.
 pub struct CoreMachine {
     state: State,
-    /// Whether readers do not see it yet.
+    /// Whether `state` has changes that are not yet published.
     ahead: bool,
-    /// Of this batch, the states after each log entry but the last.
+    /// The states after each log entry of the current batch, except the last.
     passed: VecDeque<Arc<State>>,
     published: Arc<Published>,
     observer: Option<Arc<dyn Observer>>,
@@ -55,7 +56,7 @@ impl Machine for CoreMachine {
     type Answer = Applied;
 
     fn apply(&mut self, index: u64, proposal: Proposal) -> Applied {
-        // Several commands share an entry: what it left is known as the next one begins.
+        // Several commands share one entry, so the entry's final state is known only when the next entry begins.
         if self.ahead && index > self.state.index {
             push_bounded(&mut self.passed, Arc::new(self.state.clone()));
         }
@@ -67,14 +68,14 @@ impl Machine for CoreMachine {
     }
 
     fn retry_safe(proposal: &Proposal) -> bool {
-        // Not so: what sets a value that another command may have set since (a node that was down is up again, a
-        // certificate has a successor). Its proposer looks again before it repeats it.
+        // A command is not safe to retry if it sets a value that another command may have changed since (a down node is
+        // up again, a certificate was renewed). Its proposer must check the state before repeating it.
         let by_nature = match &proposal.command {
-            // An older status than the one held is passed over.
+            // A status older than the stored one is ignored.
             Command::Report { .. } => true,
-            // A node said to be up that is not is found out by its lease.
+            // If the node is not actually up, its lease expires.
             Command::NodeUp { .. } => true,
-            // Ids are never used again.
+            // Ids are never reused.
             Command::RevokeToken { .. } => true,
             _ => false,
         };
@@ -103,7 +104,7 @@ impl Machine for CoreMachine {
     fn published(&mut self, index: u64) {
         self.ahead = false;
         let newest = Arc::new(self.state.clone());
-        // A reader that panicked while holding the lock only ever read.
+        // A poisoned lock is harmless: its other holders only read.
         *self.published.state.write().unwrap_or_else(|e| e.into_inner()) = newest.clone();
         let mut steps = self.published.steps.lock().unwrap_or_else(|e| e.into_inner());
         for state in self.passed.drain(..).chain([newest]) {
@@ -123,19 +124,19 @@ fn push_bounded(steps: &mut VecDeque<Arc<State>>, state: Arc<State>) {
     steps.push_back(state);
 }
 
-/// Raft behind the [`Consensus`] trait.
+/// The Raft implementation of [`Consensus`].
 pub struct RaftConsensus {
     node: RaftNode<CoreMachine>,
     published: Arc<Published>,
 }
 
 impl RaftConsensus {
-    /// A machine for [`raft::RaftConfig`], and what becomes the consensus once the node runs.
+    /// Returns a state machine for [`raft::RaftConfig`], and a function that turns the started node into the consensus.
     pub fn machine() -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
         Self::machine_seen_by(None)
     }
 
-    /// The same, with somebody who sees every change of the state.
+    /// Like [`Self::machine`], with an observer of every state change.
     pub fn machine_seen_by(observer: Option<Arc<dyn Observer>>) -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
         let published = Arc::new(Published { state: RwLock::default(), steps: Mutex::default(), index: watch::Sender::new(0) });
         let machine =
@@ -218,7 +219,7 @@ impl Consensus for RaftConsensus {
     }
 }
 
-/// Consensus' answer in the words of its users.
+/// Converts Raft's result into the result type of [`Consensus`].
 fn answer(proposed: Result<(u64, Applied), raft::ProposeError>) -> Result<Applied, ProposeError> {
     let error = match proposed {
         Ok((_, applied)) => return Ok(applied),
@@ -253,7 +254,7 @@ mod tests {
         assert_eq!(answer(Err(refused)), Err(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) }));
     }
 
-    /// An older build, put back after all servers had the next one.
+    /// Simulates a downgrade after all servers have run the next version.
     #[test]
     fn a_state_that_has_outgrown_this_build_is_refused() {
         let (mut machine, _) = RaftConsensus::machine();
@@ -281,7 +282,7 @@ mod tests {
         let safe = |command: &Command, request| CoreMachine::retry_safe(&Proposal { at: Timestamp(0), request, command: command.clone() });
         let report = Command::Report { node, statuses: vec![], gone: vec![] };
         assert!(safe(&report, None));
-        // Late, these would undo what others have done since.
+        // A delayed retry of these commands would undo later changes.
         let down = Command::NodeDown { node };
         let certificate = Command::NodeCertificate { node, key_fingerprint: vec![], expires_at: Timestamp(0) };
         for command in [down, certificate, Command::Plan(Default::default())] {

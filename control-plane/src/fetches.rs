@@ -1,5 +1,8 @@
-//! Has nodes get what a new release runs from while the one before still runs; [`optimus_core::deployments::Fetch`] says
-//! which. What became of it is known to this leader alone: another one asks again, and nodes that have it say so at once.
+//! Makes nodes prefetch a new release's image or artifact while the previous release still runs.
+//! [`optimus_core::deployments::Fetch`] selects the nodes.
+//!
+//! Only the current leader knows the results. A new leader repeats the requests, and nodes that have finished respond
+//! immediately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +17,14 @@ use tokio::task::JoinSet;
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
-/// How often a node tries.
+/// Maximum number of attempts per node.
 const TRIES: u32 = 3;
-/// Pause before it tries again.
+/// Pause between attempts.
 const PAUSE: Duration = Duration::from_secs(2);
 
 type Key = (DeploymentId, NodeId);
 
-/// What was asked of nodes.
+/// Tracks prefetch requests and their results.
 pub struct Fetches {
     store: Store,
     agents: Option<Arc<dyn AgentCalls>>,
@@ -31,7 +34,7 @@ pub struct Fetches {
 }
 
 impl Fetches {
-    /// Without `agents` nobody is asked, and copies find out when they start.
+    /// Without `agents`, nothing is prefetched, and replicas fetch when they start.
     pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
         let findings = Findings { fetched: agents.is_some().then(BTreeMap::new), ..Findings::default() };
         Fetches { store, agents, findings, tries: BTreeMap::new(), asking: JoinSet::new() }
@@ -41,7 +44,7 @@ impl Fetches {
         &self.findings
     }
 
-    /// Asks for those not under way, and forgets the deployments that are over.
+    /// Starts the wanted prefetches that are not yet in progress, and forgets finished deployments.
     pub fn ask(&mut self, state: &State, wanted: Vec<Fetch>) {
         let goes_on = |key: &Key| state.deployments.get(&key.0).is_some_and(|d| !d.prepared && !d.phase.is_final());
         self.tries.retain(|key, _| goes_on(key));
@@ -66,11 +69,11 @@ impl Fetches {
         });
     }
 
-    /// Resolves when another finding is there. Cancel-safe.
+    /// Waits for the next prefetch result and records it. Cancel-safe.
     pub async fn found(&mut self) {
         let Some(ended) = self.asking.join_next().await else { return std::future::pending().await };
-        let Ok((key, got)) = ended else { return }; // it panicked
-        let Some(tries) = self.tries.get_mut(&key) else { return }; // nobody waits for it any more
+        let Ok((key, got)) = ended else { return }; // the task panicked
+        let Some(tries) = self.tries.get_mut(&key) else { return }; // the result is no longer needed
         *tries += 1;
         let found = match got {
             Err(AgentCallError::Refused(why)) if *tries >= TRIES => Fetched::Never(why),
@@ -82,7 +85,7 @@ impl Fetches {
                 }
                 Fetched::Not(why)
             }
-            // A node that cannot be asked is no reason to wait: its copies fetch when they start.
+            // Do not wait for an unreachable node: its replicas fetch when they start.
             Ok(()) | Err(_) => Fetched::Done,
         };
         self.findings.fetched.iter_mut().for_each(|fetched| drop(fetched.insert(key, found.clone())));

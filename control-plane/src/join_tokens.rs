@@ -1,4 +1,4 @@
-//! Making join tokens, as the API sees it. The identity part, which holds the CA, makes them.
+//! The interface through which the API creates join tokens. The gateway implements it, because it has the CA.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,19 +10,20 @@ use optimus_core::state::Command;
 
 use crate::store::ProposeError;
 
-/// Why a join token was not made.
+/// Error from creating a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    /// The request breaks a rule, or the state refuses it (too many tokens).
+    /// The request is invalid, or the state refuses it (too many tokens).
     #[error("{0}")]
     Refused(String),
     #[error("failed to store the join token")]
     Propose(#[from] ProposeError),
 }
 
-/// Makes join tokens.
+/// Creates join tokens.
 pub trait JoinTokens: Send + Sync + 'static {
-    /// Makes a token that `uses` agents or servers may use within `ttl`. Its text is in the answer only.
+    /// Creates a token that `uses` agents or servers can redeem within `ttl`. The token's text appears only in the
+    /// response.
     fn create(
         &self,
         role: Role,
@@ -30,7 +31,7 @@ pub trait JoinTokens: Send + Sync + 'static {
         uses: u32,
     ) -> Pin<Box<dyn Future<Output = Result<JoinTokenAnswer, JoinTokenError>> + Send + '_>>;
 
-    /// The command that announces a new CA, both to be trusted for `overlap` at most.
+    /// Builds the command that announces a new CA. Both CAs are trusted for at most `overlap`.
     fn next_ca(&self, _overlap: Span) -> Result<Command, JoinTokenError> {
         Err(JoinTokenError::Refused("this server holds no CA".into()))
     }

@@ -1,4 +1,4 @@
-//! The loop that only the leader runs: reads the whole state, decides, proposes one batch.
+//! The leader's reconcile loop: reads the whole state, makes decisions and proposes them as one batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,19 +17,19 @@ use crate::agent_calls::AgentCalls;
 use crate::fetches::Fetches;
 use crate::store::{ConsensusStatus, ProposeError, Store};
 
-/// Longest time between two looks. A lost wake-up costs this much, never correctness.
+/// Maximum time between passes. A lost wake-up delays a pass by this much, but never affects correctness.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
-/// Pause after a proposal that failed, so that a stuck disk is not asked in a tight loop.
+/// Pause after a failed proposal, so that a stuck disk is not retried in a tight loop.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
-/// A look that takes longer than this is followed by a pause as long: the loop takes at most half a core.
+/// A pass that takes longer than this is followed by an equally long pause, which limits the loop to half a core.
 const LONG_LOOK: Duration = Duration::from_millis(5);
 
-/// Plans in a row without any effect before a pause. Planning and applying ask the same judge, so more than one or
-/// two are a fault of ours, which must not fill the log.
+/// Number of consecutive ineffective plans before the loop pauses. Planning and applying use the same checks, so more
+/// than one or two indicate a bug, which must not fill the log.
 const IN_VAIN_MAX: u32 = 3;
 
-/// Runs until `shutdown`. `agents` are asked to fetch what new releases run from.
+/// Runs until `shutdown`. `agents` is used to prefetch the images and artifacts of new releases.
 pub async fn run(store: Store, agents: Option<Arc<dyn AgentCalls>>, shutdown: CancellationToken) {
     let mut fetches = Fetches::new(store.clone(), agents);
     let mut applied = store.applied();
@@ -45,7 +45,7 @@ pub async fn run(store: Store, agents: Option<Arc<dyn AgentCalls>>, shutdown: Ca
             Ok(Next::Again) => {
                 in_vain += 1;
                 if in_vain < IN_VAIN_MAX {
-                    continue; // the state had moved on
+                    continue; // the state changed meanwhile
                 }
                 tracing::error!(plans = in_vain, "plans have no effect when they are applied; pausing");
                 if shutdown.run_until_cancelled(store.env.clock.sleep(LOOK_AT_LEAST_EVERY)).await.is_none() {
@@ -68,28 +68,28 @@ pub async fn run(store: Store, agents: Option<Arc<dyn AgentCalls>>, shutdown: Ca
     }
 }
 
-/// What a look came to.
+/// When to run the next pass.
 enum Next {
-    /// Look again at a change, or at this time.
+    /// On the next state change, or at this time.
     At(Option<Timestamp>),
-    /// Nothing of the plan took effect.
+    /// Immediately, because no part of the plan took effect.
     Again,
 }
 
-/// What a leader remembers from look to look.
+/// State that the leader keeps between passes.
 #[derive(Debug, Default)]
 struct Seen {
     silent: Silent,
     restless: Restless,
-    /// The term, and the end of the log as it was at the first look in it, or at the first after a proposal that failed.
+    /// The term, and the last log index at the first pass of that term or the first pass after a failed proposal.
     begun: Option<(u64, u64)>,
-    /// A proposal has failed, and may not even be in the log yet.
+    /// A proposal failed with an unknown outcome, and may not even be in the log yet.
     is_unsure: bool,
 }
 
 impl Seen {
-    /// Whether the state holds all plans that may be on their way: those of the leader before, and one of our own that nobody
-    /// answered for. Another beside them could stop the copy that they have left.
+    /// Whether every plan that may be in flight has been applied: those of the previous leader, and an unacknowledged
+    /// one of this leader. A concurrent plan could stop the replica that those plans left running.
     fn knows_all_plans(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
         let begun = self.begun.filter(|(term, _)| *term == status.term);
         let (_, end) = *self.begun.insert(begun.unwrap_or((status.term, status.last_log)));
@@ -97,17 +97,18 @@ impl Seen {
     }
 }
 
-/// Since when this leader has seen nodes as down, on its own clock. A new leader begins anew: it cannot know how long its own
-/// clock and that of the one before are apart, and an exclusive copy that waits longer is better than one that runs twice.
+/// Tracks since when this leader has seen each node as down, on its own clock. A new leader starts from zero, because
+/// it cannot know its clock's offset from the previous leader's. Delaying an exclusive replica is better than running
+/// it twice.
 #[derive(Debug, Default)]
 struct Silent(BTreeMap<NodeId, (Timestamp, Duration)>);
 
 impl Silent {
-    /// The nodes on which nothing exclusive runs any more.
+    /// Updates the tracking and returns the fenced nodes, on which no exclusive replica can still be running.
     fn look(&mut self, state: &State, now: Duration) -> BTreeSet<NodeId> {
         let mut down = BTreeMap::new();
         for node in state.nodes.values().filter(|node| !node.up) {
-            // One that was up in between has changed at another time.
+            // A node that was up in between has a different `changed_at`, which restarts its timer.
             let since = self.0.get(&node.id).filter(|(changed_at, _)| *changed_at == node.changed_at).map_or(now, |(_, since)| *since);
             down.insert(node.id, (node.changed_at, since));
         }
@@ -123,10 +124,10 @@ async fn step(store: &Store, fetches: &mut Fetches, seen: &mut Seen) -> Result<N
         return Ok(Next::At(None));
     }
     if !seen.knows_all_plans(&status, *store.applied().borrow()) {
-        return Ok(Next::At(None)); // what is applied next wakes the loop
+        return Ok(Next::At(None)); // the next applied entry wakes the loop
     }
     if seen.is_unsure {
-        // The log has what we propose in its order: once this is applied, so is what a slow disk held up.
+        // Propose an empty plan as a barrier: once it is applied, so is any earlier proposal that a slow disk delayed.
         store.propose_leading(Command::Plan(Plan::default())).await?;
         seen.is_unsure = false;
     }
@@ -140,7 +141,7 @@ async fn step(store: &Store, fetches: &mut Fetches, seen: &mut Seen) -> Result<N
     let look = || reconciler::reconcile_next(&mut seen.restless, &state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
     let outcome = match catch_unwind(AssertUnwindSafe(look)) {
         Ok(outcome) => outcome,
-        // Where assertions are on, a fault is to be seen at once.
+        // In debug builds, surface the bug immediately.
         Err(panic) if cfg!(debug_assertions) => resume_unwind(panic),
         Err(_) => {
             let about = seen.restless.blame().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
@@ -155,19 +156,20 @@ async fn step(store: &Store, fetches: &mut Fetches, seen: &mut Seen) -> Result<N
         acted |= matches!(store.propose_leading(command).await?, Applied::Done { .. });
     }
     if planted("plan-unchecked") {
-        // As if the last plan were not known: the check at its slots is what stands between, and is left out as well.
+        // Injected bug: plan again as if the last plan were unknown. The slot check that would catch this is disabled
+        // too.
         let twice = reconciler::reconcile_with(&state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
         store.propose_leading(Command::Plan(twice.plan)).await?;
     }
     if !outcome.plan.is_empty() {
-        // Its effect moves the applied index, which is what brings the next look.
+        // Applying the plan advances the applied index, which triggers the next pass.
         if let Applied::Unchanged { .. } = store.propose_leading(Command::Plan(outcome.plan)).await?
             && !acted
         {
             return Ok(Next::Again);
         }
     } else if took > LONG_LOOK {
-        // Many changes cost one look; a small cluster never waits here.
+        // Coalesce many changes into one pass. A small cluster never waits here.
         env.clock.sleep(took).await;
     }
     Ok(Next::At(outcome.wake_at))
@@ -192,12 +194,12 @@ mod tests {
     use crate::memory_store::memory_store;
     use crate::store::Consensus;
 
-    /// Another's consensus, in a state that takes luck to meet.
+    /// Wraps a consensus to reproduce states that are hard to hit by chance.
     struct Odd {
         inner: Arc<dyn Consensus>,
-        /// Its log is ahead of its state up to here, as that of a new leader is.
+        /// The log is ahead of the state up to this index, as on a new leader.
         last_log: u64,
-        /// A slow disk: what the leader proposes first has no answer in time, and takes effect before what it proposes next.
+        /// Simulates a slow disk: the leader's first proposal times out, then takes effect just before its next one.
         late: Option<Arc<Mutex<Vec<Proposal>>>>,
     }
 
@@ -247,7 +249,7 @@ mod tests {
     async fn a_new_leader_decides_nothing_before_its_state_holds_what_the_one_before_left_in_the_log() {
         let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(Odd { inner, last_log: LAST_LOG, late: None }));
         let (mut fetches, mut seen) = (Fetches::new(store.clone(), None), Seen::default());
-        // There is something to decide at once: this is due as soon as it is set.
+        // Creates immediate work: a rebalance is due as soon as this is set.
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
         for index in 1..LAST_LOG {
             step(&store, &mut fetches, &mut seen).await.unwrap();
@@ -268,7 +270,7 @@ mod tests {
         let mut applied = store.applied();
         tokio::select! {
             () = run(store.clone(), None, end) => unreachable!("it runs until it is told to stop"),
-            // What was late, and what was proposed after it.
+            // Wait for the delayed proposal and the one after it.
             seen = applied.wait_for(|index| *index >= 3) => drop(seen.unwrap()),
         }
         let decided = proposed.lock().unwrap().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();

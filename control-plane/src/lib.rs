@@ -1,6 +1,6 @@
-//! The shell of the control plane: consensus, leader loops, agent gateway, HTTP API.
+//! The I/O shell of the control plane: consensus, leader loops, agent gateway and HTTP API.
 //!
-//! Decisions are in `optimus-core`; here they are acted on.
+//! `optimus-core` makes the decisions, and this crate carries them out.
 
 pub mod agent_calls;
 pub mod announce;

@@ -1,7 +1,8 @@
-//! Who has a vote: the loop that makes Raft's membership follow the servers of the replicated state.
+//! The loop that keeps Raft's membership in sync with the servers in the replicated state.
 //!
-//! Only the leader acts, one step at a time; each look decides anew from what is. A server that joins first receives the
-//! log without a vote, and gets one once it has caught up. A server that leaves loses its vote before its key.
+//! Only the leader acts, one step at a time, and each pass decides afresh from the current state. A joining server
+//! starts as a learner and becomes a voter once it has caught up. A leaving server loses its vote before its key is
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,51 +14,52 @@ use tokio_util::sync::CancellationToken;
 use crate::raft::{Machine, RaftNode, Status};
 use crate::store::Store;
 
-/// How often the leader looks when nothing calls it.
+/// Interval between passes.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Voters at most: more make writes slower and no safer in practice. Further servers stand by without a vote.
+/// Maximum number of voters. More would slow down writes without adding safety in practice. Additional servers stay
+/// learners.
 pub const VOTERS_MAX: usize = 5;
-/// A learner this close to the end of the log has caught up.
+/// A learner within this many entries of the end of the log has caught up.
 const CAUGHT_UP: u64 = 64;
-/// A server that answered this recently is alive.
+/// A server is alive if it has responded within this time.
 const ALIVE: Duration = Duration::from_secs(3);
-/// A voter that has not answered for so long is removed when a server that joined later can take its place.
+/// A voter that has been silent for this long is removed if a server that joined since can replace it.
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
-/// Without a replacement it is removed only after this, and only while enough others live.
+/// Without a replacement, a voter is removed only after this long, and only while enough others are alive.
 const DEAD_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Never shrink below this many living voters without being asked.
+/// Automatic removal requires at least this many live voters.
 const LIVING_MIN: usize = 3;
 
-/// What the leader knows.
+/// The leader's inputs to a membership decision.
 #[derive(Debug, Clone, Default)]
 struct View {
     me: u64,
-    /// Servers of the state: leaving or not, and how long ago they joined at most.
+    /// The servers in the state: whether each is leaving, and an upper bound on the time since it joined.
     servers: BTreeMap<u64, (bool, Duration)>,
     voters: BTreeSet<u64>,
-    /// Whether a change of the voters has not ended.
+    /// Whether a change of voters (joint consensus) is in progress.
     changing: bool,
     /// Members without a vote.
     learners: BTreeSet<u64>,
-    /// Members whose log says who has a vote now.
+    /// Members whose log contains the current membership.
     told: BTreeSet<u64>,
-    /// Entries each member is behind; unset when not known.
+    /// Each member's replication lag in entries; absent if unknown.
     behind: BTreeMap<u64, u64>,
-    /// How long ago each other member answered; unset: never yet.
+    /// Time since each other member responded; absent if it never has.
     silent: BTreeMap<u64, Duration>,
-    /// Since when this server leads.
+    /// How long this server has been the leader.
     leading: Duration,
-    /// Cluster version, and the highest all servers understand.
+    /// The cluster version, and the highest version that all servers support.
     version: (u32, u32),
 }
 
-/// One step towards the membership that should be.
+/// One step towards the desired membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     AddLearner(u64),
     RemoveLearner(u64),
     SetVoters(BTreeSet<u64>),
-    /// This server is leaving and must not lead while it does.
+    /// This server is leaving and must transfer leadership first.
     HandOver,
     RaiseVersion(u32),
     RemoveServer(u64),
@@ -65,7 +67,8 @@ enum Step {
 }
 
 impl View {
-    /// Counts from when this server began to lead: before that it asked nobody, and an answer may be one of an earlier term.
+    /// Returns how long a member has been silent, counting only this leadership. Before it, this server sent no
+    /// requests, and a response may date from an earlier term.
     fn silent_for(&self, id: u64) -> Duration {
         if id == self.me { Duration::ZERO } else { self.silent.get(&id).map_or(self.leading, |silent| self.leading.min(*silent)) }
     }
@@ -75,7 +78,7 @@ impl View {
     }
 }
 
-/// The next step, if any.
+/// Returns the next step, if any.
 fn decide(v: &View) -> Option<Step> {
     if v.version.0 < v.version.1 {
         return Some(Step::RaiseVersion(v.version.1));
@@ -83,28 +86,29 @@ fn decide(v: &View) -> Option<Step> {
     let member = |id: &u64| v.voters.contains(id) || v.learners.contains(id);
     let leaving = |id: &u64| v.servers.get(id).is_none_or(|(leaving, _)| *leaving);
 
-    // Out: first the vote, then the row. Not while the state is empty, as at the very start.
+    // Removals: first the vote, then the row. Skipped while the state is empty, as it is at bootstrap.
     if !v.servers.is_empty() {
-        // Who has lost its vote must learn it from the log, as nobody tells it later. Who does not answer is not waited for.
+        // A demoted server must learn of its demotion from the log, because nothing tells it later. Unresponsive
+        // servers are not waited for.
         let is_over = |id: &u64| v.told.contains(id) || v.silent_for(*id) > ALIVE;
         if let Some(id) = v.learners.iter().find(|id| leaving(id) && is_over(id)) {
             return Some(Step::RemoveLearner(*id));
         }
         let mut stay: BTreeSet<u64> = v.voters.iter().copied().filter(|id| !leaving(id)).collect();
         if stay.len() < v.voters.len() && !stay.is_empty() {
-            // Who leads goes last. Another that leaves could take over from it, and would hand over in its turn, for ever.
+            // The leader goes last. Otherwise two leaving servers could transfer leadership back and forth forever.
             if stay.len() + 1 < v.voters.len() && leaving(&v.me) {
                 stay.insert(v.me);
             }
-            // A majority of those who stay must be there to take the change.
+            // A majority of the remaining voters must be alive to commit the change.
             let living = stay.iter().filter(|id| v.alive(**id)).count();
             if living * 2 > stay.len() {
                 return Some(if stay.contains(&v.me) { Step::SetVoters(stay) } else { Step::HandOver });
             }
         }
     }
-    // Left behind by a leader that was lost in the middle, or by a change that took too long. The old voters and the new ones
-    // must both agree until it is ended: where two became three, the loss of one of the two would stop everything.
+    // Finish a change that a lost leader left behind or that took too long. Until then, both the old and the new voters
+    // must agree: when growing from two to three, losing one of the original two would halt the cluster.
     if v.changing && !planted("change-half-done") {
         return Some(Step::SetVoters(v.voters.clone()));
     }
@@ -112,7 +116,7 @@ fn decide(v: &View) -> Option<Step> {
         return Some(Step::ForgetServer(id));
     }
 
-    // In.
+    // Additions.
     if let Some(id) = v.servers.iter().find(|(id, (leaving, _))| !*leaving && !member(id)).map(|(id, _)| *id) {
         return Some(Step::AddLearner(id));
     }
@@ -125,7 +129,8 @@ fn decide(v: &View) -> Option<Step> {
         return Some(Step::SetVoters(voters));
     }
 
-    // Dead: gone when replaced, or gone for very long. The living must be enough without it.
+    // Remove a dead voter once it has been replaced or has been dead for very long. Enough voters must be alive without
+    // it.
     let living = v.voters.iter().filter(|id| v.alive(**id)).count();
     if living >= LIVING_MIN {
         let replaced = |id: u64, silent: Duration| {
@@ -144,12 +149,13 @@ fn decide(v: &View) -> Option<Step> {
     None
 }
 
-/// What a leader remembers from look to look, on its monotonic clock. By wall clocks, which jump, every server may seem to have
-/// joined a moment ago.
+/// State that the leader keeps between passes, on its monotonic clock. Wall clocks can jump, which could make every
+/// server appear to have just joined.
 struct Tenure {
     began: Duration,
     looked: Duration,
-    /// When each server joined at the earliest; those that it found count from its beginning.
+    /// The earliest time at which each server can have joined. Servers that already existed count from the start of the
+    /// leadership.
     joined: BTreeMap<u64, Duration>,
 }
 
@@ -164,7 +170,7 @@ impl Tenure {
         self.looked = now;
     }
 
-    /// How long ago a server joined at most.
+    /// Returns an upper bound on the time since a server joined.
     fn since_joined(&self, id: u64) -> Duration {
         self.looked.saturating_sub(self.joined.get(&id).copied().unwrap_or(self.began))
     }
@@ -214,7 +220,7 @@ pub async fn run<M: Machine>(store: Store, node: RaftNode<M>, shutdown: Cancella
         };
         match done {
             Ok(()) => tracing::info!(step = ?next, "cluster membership"),
-            // Said once; it is tried at every look.
+            // Log each error once, although the step is retried on every pass.
             Err(error) if failed.as_ref() != Some(&error) => {
                 tracing::warn!(step = ?next, error, "cluster membership not changed yet");
                 failed = Some(error);
@@ -252,10 +258,10 @@ async fn propose(store: &Store, command: Command) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    /// Longer than anything counts.
+    /// Longer than every threshold.
     const LONG: Duration = Duration::from_secs(100 * 24 * 3600);
 
-    /// Servers with a vote, all alive, and leader 1 found them all there long ago.
+    /// A cluster of live voters that leader 1 has known for a long time.
     fn cluster(voters: &[u64]) -> View {
         View {
             me: 1,
@@ -382,7 +388,7 @@ mod tests {
     fn silence_counts_only_while_this_server_leads() {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.leading = Duration::from_millis(250);
-        // It answered when this server led before, and has just started again.
+        // Server 2 responded during this server's previous leadership, and this one has just started.
         v.silent.insert(2, DEAD_AFTER * 2);
         assert_eq!(decide(&v), None);
     }

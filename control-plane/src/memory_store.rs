@@ -1,4 +1,4 @@
-//! A store without Raft and without a disk: for tests of what stands on a [`Store`].
+//! An in-memory store without Raft, for testing code that uses a [`Store`].
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,13 +10,13 @@ use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
 
-/// Applies proposals at once, one index each.
+/// Applies each proposal immediately, at its own index.
 pub struct MemoryConsensus {
     state: Mutex<State>,
     applied: watch::Sender<u64>,
 }
 
-/// A fresh, empty store of one server that leads.
+/// Creates an empty store for a single server that is the leader.
 pub fn memory_store(env: Env) -> Store {
     Store::new(Arc::new(MemoryConsensus { state: Mutex::default(), applied: watch::Sender::new(0) }), env)
 }

@@ -1,4 +1,4 @@
-//! Figures for Prometheus: what this server does and what the state holds.
+//! Prometheus metrics about this server and the cluster state.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use prometheus::{
 
 use crate::store::{Store, Traffic};
 
-/// The figures of one server. Other parts register theirs with [`Metrics::registry`].
+/// One server's metrics. Other components register theirs with [`Metrics::registry`].
 pub struct Metrics {
     registry: Registry,
     requests: IntCounterVec,
@@ -31,7 +31,7 @@ pub struct Metrics {
     panics: IntCounter,
 }
 
-/// Of each workload with backups.
+/// Backup metrics for each workload that has backups.
 struct BackupFigures {
     newest: IntGaugeVec,
     bytes: IntGaugeVec,
@@ -129,7 +129,7 @@ impl BackupFigures {
     }
 }
 
-/// Seconds. From a cached read to a long poll.
+/// Bucket bounds in seconds, ranging from a cached read to a long poll.
 const LATENCY_BUCKETS: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 90.0];
 
 impl Metrics {
@@ -187,19 +187,19 @@ impl Metrics {
         metrics
     }
 
-    /// For other parts' own figures.
+    /// The registry, for other components' metrics.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
 
-    /// Counts a request. `route` is the template, never the path: paths are without number.
+    /// Records a request. `route` must be the route template, because paths have unbounded cardinality.
     pub fn observe_request(&self, method: &Method, route: &'static str, status: StatusCode, took: Duration) {
         let method = method_word(method);
         self.requests.with_label_values(&[method, route, status.as_str()]).inc();
         self.latency.with_label_values(&[method, route]).observe(took.as_secs_f64());
     }
 
-    /// All figures, those of the state as it is on this server now.
+    /// Renders all metrics, updating those derived from this server's current state.
     pub fn render(&self, store: &Store) -> Result<Vec<u8>, prometheus::Error> {
         self.look(store);
         let mut text = Vec::new();
@@ -238,7 +238,7 @@ impl Metrics {
         let up = state.nodes.values().filter(|node| node.up).count();
         self.nodes.with_label_values(&["up"]).set(signed(up as u64));
         self.nodes.with_label_values(&["down"]).set(signed((state.nodes.len() - up) as u64));
-        self.server_clocks.reset(); // those that have left
+        self.server_clocks.reset(); // drop the series of servers that have left
         for (id, server) in &state.servers {
             self.server_clocks.with_label_values(&[&id.to_string()]).set(server.clock_skew_ms.unwrap_or(0));
         }
@@ -272,7 +272,7 @@ impl Default for Metrics {
     }
 }
 
-/// A request's method in figures. Methods are without number: those that no route has are one.
+/// Returns the metric label for an HTTP method. Methods that no route uses share one label, to bound cardinality.
 pub(crate) fn method_word(method: &Method) -> &'static str {
     const KNOWN: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS"];
     KNOWN.into_iter().find(|known| method == *known).unwrap_or("other")
@@ -304,10 +304,10 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// CPU seconds and resident bytes of this process.
+/// Returns this process's CPU seconds and resident bytes.
 fn own_process() -> Option<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in brackets may hold spaces and brackets: count from the last one.
+    // The command name in parentheses may contain spaces and parentheses, so count fields from the last one.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: f64 = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
     let pages: f64 = fields.get(21)?.parse().ok()?;

@@ -1,17 +1,18 @@
-//! Which addresses a server asks because somebody told it to: a webhook, an identity provider.
+//! Egress policy for user-configured URLs, such as webhooks and identity providers (SSRF protection).
 //!
-//! Whoever may set one must not reach by it what only the server can. A name is looked up once, and the address that was judged is
-//! the one connected to.
+//! A user who can set such a URL must not gain access to addresses that only the server can reach. A name is resolved
+//! once, and the connection uses the address that was checked.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use reqwest::Url;
 use reqwest::dns::{Addrs, Resolve, Resolving};
 
-/// Where clouds of Amazon tell hosts their credentials, by IPv6. By IPv4 it is link-local.
+/// The IPv6 address of the AWS instance metadata service, which serves credentials. Its IPv4 address is link-local.
 const METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// Whether others may have us ask there. `local`: also programs on this host. What clouds tell their hosts is never for them.
+/// Whether user-configured requests may go to `address`. `local` also allows loopback. Link-local addresses and
+/// [`METADATA`], where clouds serve credentials, are never allowed.
 fn is_open(address: IpAddr, local: bool) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
@@ -23,7 +24,7 @@ fn is_open(address: IpAddr, local: bool) -> bool {
     }
 }
 
-/// Looks names up, and leaves out addresses that are not open. The address that was judged is the one connected to.
+/// DNS resolver that filters out disallowed addresses, so that the connection uses an address that was checked.
 pub(crate) struct Guarded {
     pub local: bool,
 }
@@ -42,10 +43,10 @@ impl Resolve for Guarded {
     }
 }
 
-/// The parts of an address that somebody gave, if it may be asked.
+/// Parses a user-supplied URL and checks it against the policy.
 ///
 /// # Errors
-/// What is wrong with it. The address is not in it.
+/// Describes the problem without quoting the URL.
 pub fn checked(url: &str, local: bool) -> Result<Url, String> {
     let url = Url::parse(url).map_err(|error| format!("it is no URL: {error}"))?;
     if !matches!(url.scheme(), "http" | "https") {

@@ -1,4 +1,4 @@
-//! The way to the other servers, which exists only once this server has an identity.
+//! A late-bound transport to the other servers, which can be created only once this server has an identity.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use futures_util::future::BoxFuture;
 use crate::identity::Members;
 use crate::raft::{Peer, PeerError, PeerRpc, PeerTransport};
 
-/// Given to Raft at its start; reaches nobody before [`PeerLink::connect`].
+/// The transport given to Raft at startup. Every call fails until [`PeerLink::connect`].
 #[derive(Debug, Default)]
 pub struct PeerLink(OnceLock<(std::sync::Arc<dyn PeerTransport>, Members)>);
 
 impl PeerLink {
-    /// Sets the transport and the address book. The first call counts.
+    /// Sets the transport and the address book. Only the first call has an effect.
     pub fn connect(&self, transport: std::sync::Arc<dyn PeerTransport>, members: Members) {
-        let _ = self.0.set((transport, members)); // called once, at the server's start
+        let _ = self.0.set((transport, members)); // called once, at server startup
     }
 }
 
@@ -25,7 +25,7 @@ impl PeerTransport for PeerLink {
         let Some((transport, members)) = self.0.get() else {
             return Box::pin(async { Err(PeerError::NotSent("this server is still starting".to_owned())) });
         };
-        // A server may have moved since it became a member; where it is, it says itself.
+        // A server may have moved since it became a member, so prefer the address that it registered itself.
         let addr = members.address(to.id).unwrap_or(to.addr);
         transport.call(Peer { id: to.id, addr }, kind, body, ttl)
     }

@@ -1,5 +1,6 @@
-//! What users ask of all servers together: each server tells the leader who asks much of it, and hears what they asked of
-//! the others. Numbers only; nothing of it is stored.
+//! Shares API request counts between servers for cluster-wide rate limits. Each server reports its heaviest users to
+//! the leader and receives the counts that the other servers reported. Only numbers are exchanged, and nothing is
+//! stored.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,17 +8,17 @@ use std::time::Duration;
 
 use optimus_common::env::Clock;
 
-/// How often servers tell.
+/// Interval between a server's reports.
 pub const TOLD_EVERY: Duration = Duration::from_secs(1);
-/// A server unheard for longer counts for nothing.
+/// A report is discarded after this long.
 const FRESH: Duration = Duration::from_secs(5);
-/// Most users of one server that are told.
+/// Maximum number of users in one server's report.
 pub const BUSY_MAX: usize = 1000;
 
-/// Users by number, and what they asked lately.
+/// Pairs of a user's number and recent request count.
 pub type Busy = Vec<(u64, u32)>;
 
-/// The leader's table.
+/// The leader's table of each server's latest request counts.
 pub struct RateShares {
     clock: Arc<dyn Clock>,
     told: Mutex<BTreeMap<u64, (Duration, Busy)>>,
@@ -28,7 +29,7 @@ impl RateShares {
         RateShares { clock, told: Mutex::default() }
     }
 
-    /// Takes what `server` tells, and gives what the same users asked of the others.
+    /// Records the report from `server`, and returns the summed counts from the other servers.
     pub fn tell(&self, server: u64, mut busy: Busy) -> Busy {
         busy.truncate(BUSY_MAX);
         let now = self.clock.monotonic();

@@ -1,7 +1,7 @@
-//! The loop that moves a CA rotation on: only the leader acts, and what it proposes is judged again when applied.
+//! The leader's loop that advances a CA rotation. Its proposals are validated again when they are applied.
 //!
-//! It also counts how long a phase has lasted, by its monotonic clock, and hands the count on in the replicated state. A
-//! leader that goes takes with it what it has not told, at most [`COUNT_EVERY`].
+//! The loop also times each phase on its monotonic clock and records the elapsed time in the replicated state. A leader
+//! change loses the unrecorded part, which is at most [`RECORD_INTERVAL`].
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::store::Store;
 
-/// Longest time between two looks.
+/// Maximum time between passes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Shortest: reports of a thousand nodes come in one after the other.
+/// Minimum time between passes, because a thousand nodes may report in quick succession.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How often the count is told.
+/// Interval at which the elapsed time is recorded.
 const COUNT_EVERY: Duration = Duration::from_secs(60);
 
-/// What this server has seen of a rotation while it leads.
+/// This leader's view of a rotation.
 #[derive(Default)]
 struct Watched {
-    /// What the log says of it already.
+    /// The status message that was last logged.
     said: Option<String>,
     count: Option<Count>,
 }
 
-/// How long the phase under way has lasted.
+/// Measures the duration of the current phase.
 struct Count {
     of: (u32, RotationPhase),
-    /// By the monotonic clock, when the state said `waited`.
+    /// The monotonic time at which the state's value was `waited`.
     since: Duration,
     waited: Span,
 }
@@ -51,7 +51,7 @@ pub async fn run(store: Store, shutdown: CancellationToken) {
                 store.env.clock.sleep(PAUSE).await;
             }
             tokio::select! {
-                // Without a rotation, what begins one brings the next look.
+                // Without a rotation, the state change that starts one triggers the next pass.
                 changed = applied.changed() => changed.is_ok(),
                 () = store.env.clock.sleep(LOOK_EVERY) => true,
             }
@@ -63,7 +63,7 @@ pub async fn run(store: Store, shutdown: CancellationToken) {
     }
 }
 
-/// One look; tells whether a rotation is under way.
+/// Runs one pass. Returns whether a rotation is in progress.
 async fn step(store: &Store, watched: &mut Watched) -> bool {
     let state = store.state();
     let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else {
@@ -96,7 +96,7 @@ async fn propose(store: &Store, command: Command) {
     }
 }
 
-/// What to tell of how long the phase has lasted, if it is time to.
+/// Returns the phase's elapsed time if it is due to be recorded.
 fn counted(now: Duration, rotation: &Rotation, count: &mut Option<Count>) -> Option<Span> {
     let of = (rotation.number, rotation.phase);
     let held = match count {
@@ -130,7 +130,7 @@ mod tests {
             overlap: Span::secs(150),
             started_at: Timestamp(0),
             phase_at: Timestamp(0),
-            waited: Span::secs(20), // by the leader before
+            waited: Span::secs(20), // recorded by the previous leader
             force: false,
         };
         let mut count = None;

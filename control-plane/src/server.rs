@@ -1,4 +1,4 @@
-//! One server: what it is made of, in the order it starts; it stops in the reverse order.
+//! Assembles and starts a server's components, and stops them in reverse order.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,50 +48,52 @@ use crate::sources::Sources;
 use crate::store::Store;
 use crate::webhooks;
 
-/// How long a server may take to lead itself after its start; more means its disk is broken.
+/// Timeout for a sole voter to become the leader after startup. Taking longer means that its disk is broken.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
-/// Longest wait at the end for answers to other servers.
+/// How long shutdown waits for responses to other servers.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
-/// How often the operator's certificate is looked at.
+/// Interval between checks of the operator's certificate file.
 const CERTIFICATE_LOOK: Duration = Duration::from_secs(5);
-/// Raft id of the server that founds the cluster; the others get theirs when they join, a restored one from its store.
+/// Raft id of the server that creates the cluster. Others get their ids when they join, and a restored server from its
+/// store.
 const FOUNDER: u64 = 1;
-/// Files of artifacts, in the server's data directory.
+/// The artifact directory within the server's data directory.
 const ARTIFACTS_DIR: &str = "artifacts";
 
+/// Configuration for [`Server::start`].
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     pub data_dir: PathBuf,
     pub api_listen: SocketAddr,
     /// UDP address agents connect to.
     pub agent_listen: SocketAddr,
-    /// `host:port` agents reach this server at, if not `agent_listen`. For join tokens.
+    /// The `host:port` addresses at which agents reach this server, if not `agent_listen`. Used in join tokens.
     pub advertise: Vec<String>,
-    /// Further host names the API answers to.
+    /// Additional host names that the API accepts.
     pub allow_hosts: Vec<String>,
-    /// Token of the cluster to join. Not needed, and not used, by a server that is a member already.
+    /// Join token of the cluster to join. Ignored if the server is already a member.
     pub join: Option<String>,
     /// Scheduled exports and the archive.
     pub rescue: rescue::Options,
     pub edge: Edge,
 }
 
-/// How the API stands towards the world.
+/// Settings for the API's external interface.
 #[derive(Debug, Clone, Default)]
 pub struct Edge {
-    /// The operator's certificate and its key, PEM, for the names it holds.
+    /// PEM files of the operator's certificate and key, used for the names that the certificate covers.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Proxies whose word on who a client is counts.
+    /// Proxies that are trusted to report the client's address.
     pub trusted_proxies: Vec<Network>,
-    /// Where they differ from [`api::Limits::default`].
+    /// Overrides [`api::Limits::default`].
     pub limits: Option<api::Limits>,
-    /// Webhooks may go to programs on this host.
+    /// Allows webhooks to loopback addresses.
     pub local_webhooks: bool,
-    /// Reads folders that are uploaded in a browser; without it nobody can deploy one there.
+    /// Analyzes folders uploaded from a browser. Without it, deploying a folder from the console is unavailable.
     pub sources: Option<Sources>,
 }
 
-/// Why a server did not start. The message names the step; the cause is in `source`.
+/// Error from starting a server. The message names the failed step, and `source` holds the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {step}")]
 pub struct StartError {
@@ -110,7 +112,7 @@ pub struct Server {
     pub store: Store,
     pub identity: Arc<Identity>,
     pub gateway: Arc<Gateway>,
-    /// Where the API really listens.
+    /// The address that the API is bound to.
     pub api_addr: SocketAddr,
     pub admin_token: String,
     raft: RaftNode<CoreMachine>,
@@ -119,7 +121,7 @@ pub struct Server {
     left: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
     tasks: Vec<(&'static str, JoinHandle<()>)>,
-    /// The runtime of consensus and QUIC, and the lock of the data directory; the last to go.
+    /// The runtime for consensus and QUIC, and the data directory's lock. Dropped last.
     base: Option<(Home, DataDirLock)>,
 }
 
@@ -139,7 +141,7 @@ impl Server {
         };
         let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(dir.join("raft")).map_err(step("open the log store"))?);
         let owner = raft::owner(&*disk).map_err(step("open the log store"))?;
-        // A restored or recovered store begins a cluster of its own: what the record says is of the one before.
+        // A restored or recovered store starts a new timeline, so an existing record belongs to the old one.
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
         let (machine, consensus) = RaftConsensus::machine();
         let peers = Arc::new(PeerLink::default());
@@ -165,7 +167,7 @@ impl Server {
         }
     }
 
-    /// The steps that stand on consensus.
+    /// Starts the components that depend on consensus.
     async fn on_raft(
         config: &ServerConfig,
         env: Env,
@@ -180,7 +182,7 @@ impl Server {
             raft.initialize_single(&config.agent_listen.to_string()).await.map_err(step("create the cluster"))?;
         }
         let store = Store::new(Arc::new(consensus), env.clone());
-        // With peers the others are waited for while this server serves already.
+        // A server with peers starts serving without waiting for a leader.
         let alone = raft.is_alone().await;
         if alone {
             lead(&raft).await?;
@@ -194,7 +196,7 @@ impl Server {
         .map_err(step("open the cluster's identity"))?;
         let token = auth::load_or_create(&dir.join(auth::TOKEN_FILE), &*env.entropy).map_err(step("open the admin token"))?;
 
-        // Opened before anything serves: a directory that cannot be written must be known now, not on the day it is needed.
+        // Open these before serving, so that an unwritable directory is found now instead of during a disaster.
         let own_dir = |dir: &std::path::Path| -> Result<Arc<dyn Disk>, StartError> {
             let dir = archive::server_dir(dir, raft.id());
             Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!("open {} for exports", dir.display())))?))
@@ -239,7 +241,7 @@ impl Server {
             None => None,
         };
         let shown = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
-        // A full disk, or one that knows no sockets, must not keep a server from starting.
+        // A full disk, or a file system without socket support, must not keep the server from starting.
         let root = RootSocket::bind(dir, &own.facts.name)
             .inspect_err(|error| tracing::warn!(%error, "there is no socket for root of this host in the data directory"));
         let api_config = ApiConfig {
@@ -322,7 +324,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts a part that begins again if it panics. Each decides from what there is, so the next run goes on where the last one was.
+    /// Spawns a loop that is restarted if it panics. Each loop works from the current state, so a restart continues
+    /// where it left off.
     fn keep<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
     where
         S: Clone + Send + 'static,
@@ -334,15 +337,16 @@ impl Server {
         self.tasks.push((name, tokio::spawn(async move { keep_up(name, &*clock, &end, begin).await })));
     }
 
-    /// Starts a part that cannot begin again, as a port is its own. When it ends too soon the server must stop, and whoever keeps it up
-    /// starts another.
+    /// Spawns a task that cannot be restarted because it owns a port. If it ends early, the server must stop so that
+    /// its supervisor starts a new one.
     fn rely_on<F: Future<Output = ()> + Send + 'static>(&mut self, name: &'static str, run: impl FnOnce(CancellationToken) -> F) {
         let (raft, end) = (self.raft.clone(), self.shutdown.child_token());
         let part = run(end.clone());
         self.tasks.push((name, tokio::spawn(async move { raft.rely_on(name, end, part).await })));
     }
 
-    /// Resolves with the news when this server has left the cluster, or was removed: it has nothing more to do.
+    /// Resolves with the reason when this server has left or been removed from the cluster, and so has nothing more to
+    /// do.
     pub async fn left(&self) -> String {
         let mut left = self.left.subscribe();
         match left.wait_for(Option::is_some).await {
@@ -351,12 +355,12 @@ impl Server {
         }
     }
 
-    /// Resolves with the cause when the server can no longer keep its promises and must end.
+    /// Resolves with the cause when the server has failed and must exit.
     pub async fn fatal(&self) -> String {
         self.raft.fatal().await
     }
 
-    /// Stops in the reverse order of the start and waits for every task.
+    /// Stops the components in reverse order and waits for every task.
     pub async fn stop(mut self) {
         self.shutdown.cancel();
         while let Some((name, task)) = self.tasks.pop() {
@@ -365,14 +369,14 @@ impl Server {
             }
         }
         self.raft.shutdown().await;
-        // Last: handing leadership over takes the way to the others.
+        // Close the peer connections last, because the leadership transfer needs them.
         self.serve_peers.close(CLOSE_PATIENCE).await;
         self.calls.close_endpoint().await;
         drop(self.base.take());
     }
 }
 
-/// What peers ask beside Raft's own requests.
+/// Dispatches peer requests other than Raft's own.
 struct PeerCalls {
     admin: RaftAdmin<CoreMachine>,
     leases: Arc<dyn PeerHandler>,
@@ -413,7 +417,7 @@ impl PeerHandler for PeerCalls {
     }
 }
 
-/// Takes up the operator's certificate when it is renewed.
+/// Reloads the operator's certificate when it is renewed.
 async fn keep_fresh(certificate: Arc<OperatorsCertificate>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
@@ -434,7 +438,7 @@ async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) {
     }
 }
 
-/// Waits until this server leads: with one voter, as soon as its disk has taken the vote.
+/// Waits until this server is the leader. A sole voter is, as soon as its vote is durable.
 async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
     let mut leading = raft.is_leader();
     let wait = async {
@@ -449,7 +453,7 @@ async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
         Ok(result) => result.map_err(step("become leader"))?,
         Err(_) => return Err(step("become leader")("no vote was stored in time")),
     }
-    // What was committed before must be in the state before anything reads it.
+    // Everything committed earlier must be applied before anything reads the state.
     raft.linearizable().await.map_err(step("become leader"))?;
     Ok(())
 }
@@ -463,7 +467,7 @@ fn names_of(config: &ServerConfig) -> Vec<String> {
     names
 }
 
-/// What this server says of itself; `listening` are its real addresses (UDP and API), once they are known.
+/// Builds the facts that this server registers. `listening` holds its bound UDP and API addresses, once they are known.
 fn facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
     let (agents, api) = listening.unwrap_or((config.agent_listen, config.api_listen));
     let address = config.advertise.first().cloned().unwrap_or_else(|| agents.to_string());

@@ -1,4 +1,4 @@
-//! Measures this server's clock against the leader's, so that people hear of one that is off. Nothing is decided by it.
+//! Measures this server's clock skew against the leader, to warn operators. No decision depends on it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::raft::Machine;
 use crate::store::Store;
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A round trip that takes longer says little.
+/// A longer round trip would make the sample too imprecise.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs until `shutdown` for server `me`.
@@ -35,15 +35,15 @@ async fn look<M: Machine>(store: &Store, admin: &RaftAdmin<M>, me: u64, skew: &m
     let Some(row) = state.servers.get(&me) else { return };
     let Some(leader) = status.leader else { return };
     if *of != Some(leader) {
-        (*skew, *of) = (ClockSkew::default(), Some(leader)); // another clock to compare with
+        (*skew, *of) = (ClockSkew::default(), Some(leader)); // a new leader is a new reference clock
     }
     let clock = &store.env.clock;
     let began = clock.monotonic();
-    // The leader's clock is the measure, so it is right by definition.
+    // The leader's clock is the reference, so it has no skew by definition.
     let theirs = if leader == me { Ok(clock.now()) } else { admin.leaders_clock(ANSWER_WITHIN).await };
     let rtt = clock.monotonic().saturating_sub(began);
     let Ok(theirs) = theirs else { return };
-    // Here it is our clock that is judged: the leader's answer is half a round trip old.
+    // Here the local clock is the one being measured. The leader's reading is half a round trip old.
     let rtt = u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX);
     skew.sample(rtt, theirs.0.saturating_add(rtt / 2).saturating_add(rtt / 2), clock.now().0);
     let Some(skew_ms) = skew.news(row.clock_skew_ms) else { return };

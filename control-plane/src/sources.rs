@@ -1,5 +1,5 @@
-//! Folders that were uploaded by who has no command line: what of them is built and started. The control plane knows no
-//! language; the binary that it is a part of does, and gives it a [`ReadSources`].
+//! Analyzes folders uploaded without the CLI, to find what to build and run. The control plane knows no programming
+//! languages, so the binary that embeds it supplies a [`SourceAnalyzer`].
 
 use std::fs::File;
 use std::sync::Arc;
@@ -8,18 +8,20 @@ use optimus_common::Bytes;
 use optimus_common::api::v1::{FieldError, ReadFileAnswer, ReadFileRequest};
 use tokio::sync::Semaphore;
 
-/// Largest folder that is read so: it is in memory meanwhile. `optimus deploy` takes larger ones.
+/// Maximum size of an uploaded folder, which is held in memory while it is analyzed. `optimus deploy` accepts larger
+/// ones.
 pub const UPLOADED_MAX: Bytes = Bytes::mib(64);
-/// As many are read at a time; others wait.
+/// Maximum number of concurrent analyses. The rest wait.
 const AT_ONCE: usize = 1;
 
-/// Reads a folder as `optimus deploy` does.
+/// Analyzes a folder as `optimus deploy` does.
 pub trait ReadSources: Send + Sync + 'static {
-    /// `bundle` is what `asked.files` names; `containers`: whether they run somewhere. Blocking.
+    /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
+    /// Blocking.
     fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileAnswer, Unreadable>;
 }
 
-/// What is wrong with a folder or its project file.
+/// A problem with a folder or its project file.
 #[derive(Debug, Clone, Default)]
 pub struct Unreadable {
     pub detail: String,
@@ -27,7 +29,7 @@ pub struct Unreadable {
     pub errors: Vec<FieldError>,
 }
 
-/// A reader, and how many use it.
+/// A [`SourceAnalyzer`] with a concurrency limit.
 #[derive(Clone)]
 pub struct Sources {
     reader: Arc<dyn ReadSources>,

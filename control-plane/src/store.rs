@@ -1,6 +1,6 @@
-//! The replicated state as the rest of the control plane sees it: propose, read, watch.
+//! The control plane's interface to the replicated state: propose, read and watch.
 //!
-//! API, gateway and leader loops take a [`Store`] and know nothing of Raft behind it.
+//! The API, the gateway and the leader loops use a [`Store`] and know nothing about Raft.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,11 +17,12 @@ use tokio::sync::watch;
 pub use crate::raft::Traffic;
 
 tokio::task_local! {
-    /// On whose behalf the present task proposes. Whatever a handler calls, and however deep, its proposals carry it.
+    /// The actor on whose behalf the current task proposes. It applies to every proposal that a handler makes, at any
+    /// call depth.
     static ACTING: Arc<Acting>;
 }
 
-/// Somebody who is answerable for what is proposed.
+/// The actor to which proposals are attributed in the audit log.
 pub struct Acting {
     actor: Actor,
     proposed: AtomicBool,
@@ -36,18 +37,18 @@ impl Acting {
         &self.actor
     }
 
-    /// Whether the audit log has it with a proposal.
+    /// Whether a proposal has carried this actor to the audit log.
     pub fn has_proposed(&self) -> bool {
         self.proposed.load(Ordering::Relaxed)
     }
 
-    /// Everything `work` proposes is the actor's doing.
+    /// Runs `work`, attributing all its proposals to the actor.
     pub async fn answers_for<F: Future>(self: &Arc<Self>, work: F) -> F::Output {
         ACTING.scope(self.clone(), work).await
     }
 }
 
-/// Why a command was not (or not known to be) committed.
+/// The reason that a command was not committed, or is not known to be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error("the control plane has no leader")]
@@ -56,7 +57,7 @@ pub enum ProposeError {
     Overloaded { retry_after: Span },
     #[error("the command was not committed within {0}; it may still take effect")]
     TimedOut(Span),
-    /// The leader or its quorum was lost on the way.
+    /// The leader or its quorum was lost while the command was in flight.
     #[error("the control plane lost its leader while the command was under way; it may still take effect")]
     Unknown { retry_after: Span },
     #[error("the change takes {size} in the log, and at most {most} can be made at once")]
@@ -65,38 +66,38 @@ pub enum ProposeError {
     Stopping,
 }
 
-/// Consensus as far as its users need it. Raft implements it; tests may use a store without Raft.
+/// The consensus operations that a [`Store`] needs. Raft implements them, and tests may use an in-memory version.
 pub trait Consensus: Send + Sync + 'static {
-    /// Commits a command, by way of the leader, and gives what it did; it is then in [`Consensus::state`].
+    /// Commits a command through the leader and returns its result, which is then visible in [`Consensus::state`].
     fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>>;
-    /// Commits a command if this server leads.
+    /// Commits a command only if this server is the leader.
     fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
         self.propose(proposal)
     }
-    /// The newest state applied on this server. Costs the copy of one pointer.
+    /// The newest state applied on this server. Costs one pointer copy.
     fn state(&self) -> Arc<State>;
-    /// The states after the log entries beyond `after`, oldest first, for those who must tell entry from entry. Of entries
-    /// long past only the last state is left, so the first step may be a large one.
+    /// Returns the state after each log entry beyond `after`, oldest first, for callers that need per-entry changes.
+    /// Old states are not retained, so the first one may span many entries.
     fn steps(&self, after: u64) -> Vec<Arc<State>> {
         let state = self.state();
         if state.index > after { vec![state] } else { vec![] }
     }
-    /// The index applied last; changes wake the loops.
+    /// Watches the last applied index. Its changes wake the loops.
     fn applied(&self) -> watch::Receiver<u64>;
-    /// Whether [`Consensus::linearizable`] would resolve at once. Costs next to nothing; false says nothing.
+    /// A cheap check of whether [`Consensus::linearizable`] would resolve immediately. False is inconclusive.
     fn is_newest(&self) -> bool {
         false
     }
     /// Resolves when this server may answer a linearizable read from [`Consensus::state`].
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>>;
     fn status(&self) -> ConsensusStatus;
-    /// Who leads, as far as this server knows. Costs next to nothing; [`Consensus::status`] gathers more.
+    /// The current leader, as far as this server knows. Much cheaper than [`Consensus::status`].
     fn leader(&self) -> Option<u64> {
         self.status().leader
     }
 }
 
-/// Where consensus stands on this server.
+/// The status of consensus on this server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
     pub server: u64,
@@ -106,14 +107,14 @@ pub struct ConsensusStatus {
     pub applied: u64,
     pub voters: u32,
     pub is_leader: bool,
-    /// This server has no vote, and its log says so for good. False proves nothing.
+    /// This server's applied log shows that it is not a voter. False is inconclusive.
     pub is_voteless: bool,
     /// Address of every member of the Raft cluster, learners included.
     pub members: std::collections::BTreeMap<u64, String>,
-    /// Time since this server last heard the leader and had all that was committed by then; on the leader, since a quorum last
-    /// confirmed it. `None`: never yet.
+    /// Time since this server last heard from the leader and had applied everything committed by then. On the leader,
+    /// time since a quorum last confirmed it. `None` if that has never happened.
     pub leader_age: Option<Duration>,
-    /// What went between this server and the leader.
+    /// Counters for traffic between this server and the leader.
     pub traffic: Traffic,
 }
 
@@ -129,29 +130,29 @@ impl Store {
         Store { consensus, env }
     }
 
-    /// The same store, with something before its consensus.
+    /// Returns the same store with its consensus wrapped by `wrap`.
     pub fn wrapped(&self, wrap: impl FnOnce(Arc<dyn Consensus>) -> Arc<dyn Consensus>) -> Store {
         Store { consensus: wrap(self.consensus.clone()), env: self.env.clone() }
     }
 
-    /// Commits a command of our own.
+    /// Commits a command that has no idempotency key.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         let command = self.answerable(command);
         self.consensus.propose(Proposal { at: self.env.clock.now(), request: None, command }).await
     }
 
-    /// Commits what the leader has decided, unless another leads by now.
+    /// Commits a leader's decision, unless this server is no longer the leader.
     pub async fn propose_leading(&self, command: Command) -> Result<Applied, ProposeError> {
         self.consensus.propose_leading(Proposal { at: self.env.clock.now(), request: None, command }).await
     }
 
-    /// Commits a user's command; a retry with the same id has one effect and gets the same answer.
+    /// Commits a user's command. A retry with the same id takes effect only once and gets the same response.
     pub async fn propose_for(&self, request: RequestId, digest: Vec<u8>, command: Command) -> Result<Applied, ProposeError> {
         let command = self.answerable(command);
         self.consensus.propose(Proposal { at: self.env.clock.now(), request: Some((request, digest)), command }).await
     }
 
-    /// The command with who is answerable for it, once every server understands that.
+    /// Wraps the command with its actor for the audit log, once every server supports that.
     fn answerable(&self, command: Command) -> Command {
         let Ok(acting) = ACTING.try_with(Arc::clone) else { return command };
         let acted = |by| Command::Acted { by: Box::new(by), command: Box::new(command.clone()) };
@@ -166,7 +167,7 @@ impl Store {
         self.consensus.state()
     }
 
-    /// See [`Consensus::steps`].
+    /// See [`Consensus::states_after`].
     pub fn steps(&self, after: u64) -> Vec<Arc<State>> {
         self.consensus.steps(after)
     }
@@ -175,13 +176,13 @@ impl Store {
         self.consensus.applied()
     }
 
-    /// The state, not older than any write acknowledged before the call.
+    /// Linearizable read: returns a state that includes every write acknowledged before the call.
     pub async fn read(&self) -> Result<Arc<State>, ProposeError> {
         self.confirm().await?;
         Ok(self.consensus.state())
     }
 
-    /// Resolves when [`Store::state`] is not older than any write acknowledged before the call.
+    /// Waits until [`Store::state`] includes every write acknowledged before the call.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         if self.consensus.is_newest() {
             return Ok(());

@@ -1,6 +1,7 @@
-//! The files of artifacts on this server's disk.
+//! Artifact files on this server's disk.
 //!
-//! `artifacts/DIGEST` is whole, checked and flushed; `artifacts/partial/DIGEST` is on its way and may be gone on with.
+//! `artifacts/DIGEST` is complete, verified and synced. `artifacts/partial/DIGEST` is an unfinished upload that can be
+//! resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,14 +16,14 @@ use optimus_host::bundle::digest_of;
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 const PARTIAL: &str = "partial";
-/// Left free on the disk, which the log and snapshots share.
+/// Disk space to leave free for the Raft log and snapshots, which share the disk.
 const ROOM_LEFT: u64 = 512 << 20;
-/// A part nobody went on with for so long is deleted.
+/// A partial upload is deleted after this long without progress.
 const PARTIAL_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// A file the state does not know is kept so long: it may be about to be told.
+/// A file that is not in the state is kept this long, because it may be about to be registered.
 const UNTOLD_KEPT: Duration = Duration::from_secs(3600);
 
-/// Why a part of an artifact was not taken.
+/// Error from receiving part of an artifact.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     #[error("artifact {0} is being received already")]
@@ -39,9 +40,10 @@ pub enum ReceiveError {
     Io(#[from] io::Error),
 }
 
+/// The directory that holds this server's artifacts.
 pub struct Files {
     dir: PathBuf,
-    /// Digests that somebody writes.
+    /// Digests with an upload in progress.
     receiving: Mutex<BTreeSet<Digest>>,
 }
 
@@ -61,12 +63,12 @@ impl Files {
         self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its size, if it is here whole.
+    /// Returns the artifact's size if its file is complete.
     pub fn held(&self, digest: Digest) -> Option<Bytes> {
         fs::metadata(self.path(digest)).ok().map(|meta| Bytes(meta.len()))
     }
 
-    /// How much of it is here.
+    /// Returns how many bytes of the artifact have been received.
     pub fn received(&self, digest: Digest) -> Bytes {
         self.held(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial(digest)).map_or(0, |meta| meta.len())))
     }
@@ -82,7 +84,7 @@ impl Files {
         }
     }
 
-    /// All that are here whole.
+    /// Lists the complete artifacts with their sizes.
     pub fn all(&self) -> io::Result<BTreeMap<Digest, Bytes>> {
         let mut found = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
@@ -94,7 +96,7 @@ impl Files {
         Ok(found)
     }
 
-    /// Deletes what is not `wanted` and is old enough to be nobody's, and forgotten parts.
+    /// Deletes files that are not `wanted` once their grace period has passed, and abandoned partial uploads.
     pub fn sweep(&self, wanted: impl Fn(Digest) -> bool) -> io::Result<()> {
         let older = |path: &Path, than: Duration| {
             let age =
@@ -115,7 +117,7 @@ impl Files {
         Ok(())
     }
 
-    /// Goes on receiving an artifact at `offset`, which must not be beyond what is here.
+    /// Starts or resumes an upload at `offset`, which must not exceed the bytes already received.
     pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Receiving, ReceiveError> {
         if size.0 == 0 || size > ARTIFACT_MAX {
             return Err(ReceiveError::Size(size));
@@ -142,7 +144,7 @@ impl Files {
     }
 }
 
-/// One that receives a digest; others wait.
+/// Exclusive right to upload one digest, released on drop.
 struct Claim {
     files: Arc<Files>,
     digest: Digest,
@@ -154,7 +156,7 @@ impl Drop for Claim {
     }
 }
 
-/// An artifact on its way. What was written stays when this is dropped.
+/// An upload in progress. Dropping it keeps the bytes written so far.
 pub struct Receiving {
     claim: Claim,
     size: Bytes,
@@ -163,7 +165,7 @@ pub struct Receiving {
 }
 
 impl Receiving {
-    /// The next byte wanted.
+    /// Offset of the next expected byte.
     pub fn at(&self) -> u64 {
         self.at
     }
@@ -178,7 +180,7 @@ impl Receiving {
         Ok(())
     }
 
-    /// Ends this part. True: the artifact is whole, checked and flushed.
+    /// Finishes this part. Returns true if the artifact is now complete, verified and synced.
     pub async fn finish(self) -> Result<bool, ReceiveError> {
         let Receiving { claim, size, at, mut file } = self;
         file.flush().await?;
@@ -221,7 +223,7 @@ mod tests {
         let (digest, size) = digest_of(&b"hello world"[..]).unwrap();
         assert!(!put(&files, digest, size.0, 0, b"hello ").await.unwrap());
         assert_eq!((files.received(digest), files.held(digest)), (Bytes(6), None));
-        // Another server of the same directory goes on where it was.
+        // The upload resumes after the directory is reopened.
         let files = Arc::new(Files::open(dir.path()).unwrap());
         assert!(matches!(put(&files, digest, size.0, 7, b"orld").await, Err(ReceiveError::Offset { wanted: 6, given: 7 })));
         assert!(matches!(put(&files, digest, size.0, 6, b"world and more").await, Err(ReceiveError::Size(_))));

@@ -1,6 +1,7 @@
-//! Makes this server's files follow the state, and on the leader the state follow what is needed.
+//! Reconciles this server's artifact files with the state. On the leader, also drops unused artifacts from the state.
 //!
-//! Wakes when the table of artifacts has changed, and on a timer; reads all of it; does one thing at a time.
+//! The loop wakes on a timer and when the artifacts table changes. It reads the whole table and performs one step at a
+//! time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,22 +14,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::Artifacts;
 
-/// Longest time between two looks; after a fetch that failed, too.
+/// Maximum time between passes, which is also the retry interval for failed fetches.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often the disk is swept and the leader looks for what nothing needs.
+/// Interval of garbage collection, both on disk and (on the leader) in the state.
 const SWEEP_EVERY: Duration = Duration::from_secs(600);
 
-/// What this server has to do about one artifact.
+/// An action that this server must take for one artifact.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// It is here, and the state does not say so.
+    /// The file exists, but the state does not list this server as a holder.
     TellHeld(Digest, Bytes),
-    /// The state says it is here, and it is not.
+    /// The state lists this server as a holder, but the file is missing.
     TellLost(Digest),
     Fetch(Digest),
 }
 
-/// What differs between the state and this server's disk; what takes no time first.
+/// Compares the state with this server's disk and returns the steps to take, quickest first.
 fn differences(state: &State, me: u64, here: &BTreeMap<Digest, Bytes>) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut missing = Vec::new();
@@ -70,7 +71,7 @@ async fn keep(artifacts: &Arc<Artifacts>) -> std::convert::Infallible {
             sweep(artifacts).await;
         }
         let quiet = async {
-            // Most changes of the state are not about artifacts.
+            // Most state changes do not affect artifacts.
             while applied.changed().await.is_ok() {
                 if settled.as_ref().is_none_or(|before| !before.artifacts.ptr_eq(&store.state().artifacts)) {
                     return;
@@ -81,13 +82,13 @@ async fn keep(artifacts: &Arc<Artifacts>) -> std::convert::Infallible {
         tokio::select! {
             () = quiet => {}
             () = artifacts.look.notified() => settled = None,
-            // Files may go behind our back, and a holder may be back.
+            // Files may be deleted externally, and an unreachable holder may have returned.
             () = clock.sleep(LOOK_EVERY) => settled = None,
         }
     }
 }
 
-/// False: something is still to be done.
+/// Runs one reconcile pass. Returns false if work remains.
 async fn follow(artifacts: &Arc<Artifacts>, state: &State) -> bool {
     let files = artifacts.files.clone();
     let here = match tokio::task::spawn_blocking(move || files.all()).await {
@@ -96,7 +97,7 @@ async fn follow(artifacts: &Arc<Artifacts>, state: &State) -> bool {
             tracing::error!(%error, "failed to list the artifacts of this server");
             return false;
         }
-        Err(_) => return false, // the runtime is ending
+        Err(_) => return false, // the runtime is shutting down
     };
     let me = artifacts.me();
     let mut done = true;
@@ -162,7 +163,7 @@ mod tests {
         for (n, size, holders) in [(1, 5, &[1, 2][..]), (2, 5, &[1, 2]), (3, 9, &[2]), (4, 2, &[2]), (5, 5, &[2]), (6, 5, &[1])] {
             state.artifacts.insert(digest(n), row(size, holders));
         }
-        // The second is cut off.
+        // The second file is truncated.
         let here = BTreeMap::from([(digest(1), Bytes(5)), (digest(2), Bytes(4)), (digest(5), Bytes(5)), (digest(6), Bytes(5))]);
         let expected = [Step::TellLost(digest(2)), Step::TellHeld(digest(5), Bytes(5)), Step::Fetch(digest(4)), Step::Fetch(digest(3))];
         assert_eq!(differences(&state, 1, &here), expected);

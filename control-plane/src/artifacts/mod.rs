@@ -1,13 +1,13 @@
-//! The artifacts this server holds, and how they come and go.
+//! Artifact storage and replication on this server.
 //!
 //! ```text
-//! a person's client, an agent -> Receiving (checked, flushed) -> ArtifactChange::Held -> the other servers pull it
-//!                                                                                        -> stored: most servers hold it
-//! an agent that needs one <- any server, which first pulls what it lacks
+//! a client or an agent -> Upload (verified, synced) -> ArtifactChange::Held -> the other servers pull it
+//!                                                                           -> stored: a majority holds it
+//! an agent that needs one <- any server, which first pulls it if necessary
 //! ```
-//! Only names, sizes and holders go through Raft. Each server makes its own files follow the state ([`keeper`]): what is
-//! missing is fetched from a server that has it, so a server that joins or lost its disk is repaired the way every
-//! artifact is copied. The leader drops what nothing needs.
+//! Only digests, sizes and holders go through Raft. Each server reconciles its own files with the state
+//! ([`reconciler`]) and fetches missing artifacts from a holder. The same replication therefore repairs a server that
+//! joins or lost its disk. The leader drops unused artifacts.
 
 pub mod files;
 pub mod keeper;
@@ -31,12 +31,12 @@ use crate::store::{ProposeError, Store};
 pub use files::{Files, ReceiveError, Receiving};
 pub use pull::answer;
 
-/// How long a cluster that has just begun may take to understand artifacts.
+/// How long to wait for a new cluster to reach a version that supports artifacts.
 const UNDERSTOOD_WITHIN: Duration = Duration::from_secs(5);
-/// Pause between two looks whether it does.
+/// Pause between retries during [`VERSION_WAIT`].
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Asks another server for a part of an artifact.
+/// Requests chunks of an artifact from another server.
 pub trait Peers: Send + Sync + 'static {
     fn ask(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>>;
 }
@@ -47,7 +47,7 @@ impl Peers for RaftNode<CoreMachine> {
     }
 }
 
-/// Why the cluster was not told of an artifact.
+/// Error from recording an artifact in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TellError {
     #[error(transparent)]
@@ -56,7 +56,7 @@ pub enum TellError {
     Refused(#[from] Refusal),
 }
 
-/// Why an artifact cannot be given.
+/// Error from [`Artifacts::obtain`].
 #[derive(Debug, thiserror::Error)]
 pub enum ObtainError {
     #[error("there is no artifact {0}")]
@@ -71,13 +71,13 @@ pub enum ObtainError {
     },
 }
 
-/// The artifacts of one server.
+/// One server's artifact store.
 pub struct Artifacts {
     pub files: Arc<Files>,
     store: Store,
-    /// Unset: there are no others.
+    /// Unset if there are no other servers.
     peers: OnceLock<Arc<dyn Peers>>,
-    /// Look at once: something is wanted, or has come.
+    /// Wakes the reconciler when an artifact is needed or has arrived.
     look: Notify,
 }
 
@@ -86,16 +86,16 @@ impl Artifacts {
         Arc::new(Artifacts { files: Arc::new(files), store, peers: OnceLock::new(), look: Notify::new() })
     }
 
-    /// Sets the way to the other servers. The first call counts.
+    /// Sets the transport to the other servers. Only the first call has an effect.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
-        let _ = self.peers.set(peers); // called once, at the server's start
+        let _ = self.peers.set(peers); // called once, at server startup
     }
 
     fn me(&self) -> u64 {
         self.store.status().server
     }
 
-    /// Tells the cluster that this server holds an artifact, which makes the others fetch it.
+    /// Records this server as a holder of an artifact, which makes the other servers fetch it.
     pub async fn tell_held(&self, digest: Digest, size: Bytes, made_of: Option<MadeOf>) -> Result<(), TellError> {
         let clock = &self.store.env.clock;
         let until = clock.monotonic() + UNDERSTOOD_WITHIN;
@@ -109,7 +109,7 @@ impl Artifacts {
         }
     }
 
-    /// Waits until most servers hold it.
+    /// Waits until a majority of the servers hold the artifact.
     pub async fn stored(&self, digest: Digest) -> Result<(), ObtainError> {
         let mut applied = self.store.applied();
         loop {
@@ -126,29 +126,30 @@ impl Artifacts {
         }
     }
 
-    /// The file of an artifact, fetched from another server if it is not here.
+    /// Opens an artifact's file, first fetching it from another server if necessary.
     pub async fn obtain(&self, digest: Digest) -> Result<(File, Artifact), ObtainError> {
         let state = self.store.state();
         let row = state.artifacts.get(&digest).ok_or(ObtainError::Unknown(digest))?;
         if self.files.held(digest) != Some(row.size) {
             self.pull(&state, digest, row).await.map_err(|why| ObtainError::Nowhere { digest, why })?;
-            self.look.notify_one(); // and tell that it is here now
+            self.look.notify_one(); // so that the reconciler registers the new file
         }
         let file = self.files.read(digest).map_err(|source| ObtainError::Read { digest, source })?;
         Ok((file, Artifact::clone(row)))
     }
 
-    /// Whether a node needs an artifact, for a copy, for the one that follows it or for a build: an agent is given no other.
+    /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
+    /// artifacts.
     pub fn is_for(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
         let names = |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifact == Some(digest));
-        // A node gets what the next release runs from while the one before still runs there.
+        // A node prefetches the next release's artifact while the previous release still runs there.
         let follows = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| names(key, workload.release));
         let builds = || state.builds.values().any(|build| works_on(build, node) && build.source == digest);
         state.allocs_on(node).any(|alloc| !alloc.has_ended() && (names(&alloc.key, alloc.release) || follows(&alloc.key))) || builds()
     }
 }
 
-/// Whether a node carries out a build now.
+/// Whether `node` is currently running `build`.
 pub fn works_on(build: &Build, node: optimus_common::NodeId) -> bool {
     build.phase == BuildPhase::Working && build.node == Some(node)
 }

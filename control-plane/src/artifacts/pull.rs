@@ -1,7 +1,6 @@
-//! Artifacts from one server to another: parts of a mebibyte, a few at once, over the connection of consensus, where they
-//! come last.
+//! Transfers artifacts between servers in pipelined 1 MiB chunks. They use the Raft connection, at the lowest priority.
 //!
-//! A request is the digest, the offset (8 bytes, little endian) and the number of bytes wanted (4 bytes).
+//! A request consists of the digest, the offset (8 bytes, little endian) and the length (4 bytes).
 
 use std::io::{self, Read as _, Seek as _};
 use std::time::Duration;
@@ -16,22 +15,22 @@ use super::files::ReceiveError;
 use super::{Artifacts, Files};
 use crate::raft::PeerError;
 
-/// Bytes of one part.
+/// Chunk size in bytes.
 const PART: u32 = 1 << 20;
-/// Parts asked for ahead.
+/// Number of chunk requests in flight.
 const AHEAD: usize = 4;
-/// Longest wait for one part.
+/// Timeout for one chunk.
 const PART_WITHIN: Duration = Duration::from_secs(20);
-/// Longest wait for the first byte: a holder that is gone must not hold up the next one.
+/// Timeout for the first byte. It is short so that a dead holder does not delay trying the next one.
 const FIRST_WITHIN: Duration = Duration::from_secs(2);
-/// Pause while somebody else receives the same artifact.
+/// Pause while another task is receiving the same artifact.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 fn request(digest: Digest, offset: u64, length: u32) -> Body {
     [&digest.0[..], &offset.to_le_bytes(), &length.to_le_bytes()].concat().into()
 }
 
-/// Answers another server's request.
+/// Serves another server's request for a chunk.
 pub fn answer(files: &Files, body: &[u8]) -> Result<Body, PeerError> {
     let refuse = |why: &str| PeerError::Refused(why.to_owned());
     let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("a digest is missing"))?;
@@ -49,7 +48,7 @@ pub fn answer(files: &Files, body: &[u8]) -> Result<Body, PeerError> {
 }
 
 impl Artifacts {
-    /// Fetches an artifact from whichever holder gives it. The error says why none did.
+    /// Fetches an artifact from the first holder that can supply it. The error describes the last failure.
     pub(super) async fn pull(&self, state: &State, digest: Digest, row: &Artifact) -> Result<(), String> {
         let me = self.me();
         let mut why = "no server holds it".to_owned();
@@ -73,7 +72,7 @@ impl Artifacts {
         peers.ask(server, request(digest, 0, 1), FIRST_WITHIN).await.map_err(|error| error.to_string())?;
         let mut receiving = loop {
             if self.files.held(digest) == Some(row.size) {
-                return Ok(()); // somebody else was quicker
+                return Ok(()); // another task finished it first
             }
             let offset = self.files.received(digest).0.min(row.size.0);
             match self.files.receive(digest, row.size, offset).await {

@@ -1,4 +1,4 @@
-//! What opens repositories, and how a node gets to them.
+//! Credentials for backup repositories, and how a node accesses each repository.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use optimus_core::state::{BackupRow, Command, SecretKey, SecretVersion, State, V
 
 use crate::identity::SecretBox;
 
-/// Names of sealed keys. Secrets of users have no dot in theirs.
+/// Names under which the keys are sealed. The names of users' secrets cannot contain a dot.
 const REPOSITORY: &str = "backup.repository";
 const RECOVERY: &str = "backup.recovery";
 
-/// Passwords of repositories, the recovery key and the keys of buckets.
+/// Seals and opens repository passwords, the recovery key and bucket credentials.
 #[derive(Clone)]
 pub struct Keys(pub Arc<dyn SecretBox>);
 
-/// Where a repository is.
+/// The location of a repository: the node that accesses it and the backup destination.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
     pub node: NodeId,
@@ -34,14 +34,14 @@ impl Keys {
         self.0.open(state, &SecretKey { vault: at, name: name.to_owned() }, &version).map_err(|error| error.to_string())
     }
 
-    /// The password of an environment's repositories, and those of before.
+    /// Returns the current and previous passwords of an environment's repositories.
     fn passwords(&self, state: &State, at: &VaultKey) -> Result<(SecretValue, Vec<SecretValue>), String> {
         let key = state.backup_keys.get(at).ok_or_else(|| format!("{at} has no key for backups yet"))?;
         let open = |sealed: &Vec<u8>| self.open(state, at.clone(), REPOSITORY, sealed);
         Ok((open(&key.sealed)?, key.former.iter().map(open).collect::<Result<_, _>>()?))
     }
 
-    /// How `node` gets to a place. Keys of a bucket are secrets of the environment.
+    /// Returns how `node` accesses a destination. Bucket credentials are secrets of the environment.
     pub(super) fn way(&self, state: &State, environment: &VaultKey, node: NodeId, to: Option<&str>) -> Result<Option<Way>, String> {
         if let Some(keeper) = backups::keeper_for(state, to) {
             return Ok(Some(if keeper? == node { Way::Here } else { Way::Servers }));
@@ -57,7 +57,7 @@ impl Keys {
         Ok(Some(Way::Key { id: secret(id)?, secret: secret(key)? }))
     }
 
-    /// Another password for the repositories of an environment, in place of the one they have.
+    /// Builds the command that rotates the password of an environment's repositories.
     pub fn replace(&self, state: &State, environment: VaultKey, entropy: &dyn Entropy) -> Result<Command, String> {
         let mut command = self.first(state, environment, entropy)?;
         if let Command::SetBackupKey { replace, .. } = &mut command {
@@ -66,7 +66,7 @@ impl Keys {
         Ok(command)
     }
 
-    /// The password for the repositories of an environment, if it has none.
+    /// Builds the command that sets a random password for an environment's repositories if they have none.
     pub(super) fn first(&self, state: &State, environment: VaultKey, entropy: &dyn Entropy) -> Result<Command, String> {
         let mut random = [0u8; 32];
         entropy.fill(&mut random);
@@ -74,14 +74,14 @@ impl Keys {
         self.set(state, Some(environment), REPOSITORY, &password)
     }
 
-    /// What the recovery key comes to, if there is one.
+    /// Returns the data derived from the recovery key, if there is one.
     pub fn recovery(&self, state: &State) -> Result<Option<RecoveryAccess>, String> {
         let Some(key) = &state.recovery_key else { return Ok(None) };
         let text = self.open(state, VaultKey::of_the_cluster(), RECOVERY, &key.sealed)?;
         serde_json::from_str(text.reveal()).map(Some).map_err(|_| "what the recovery key comes to is damaged".to_owned())
     }
 
-    /// The command that sets it.
+    /// Builds the command that stores the data derived from the recovery key.
     pub fn set_recovery(&self, state: &State, access: &RecoveryAccess) -> Result<Command, String> {
         let text = serde_json::to_string(access).map_err(|error| error.to_string())?;
         self.set(state, None, RECOVERY, &text)
@@ -94,12 +94,12 @@ impl Keys {
         Ok(Command::SetBackupKey { environment, sealed, vault, replace: false })
     }
 
-    /// What to send to the agent that works on the repository at `place`.
+    /// Builds the request for the agent that works on the repository at `location`.
     pub fn order(&self, state: &State, key: &WorkloadKey, id: RunId, number: u64, place: Place<'_>, task: Errand) -> Result<Order, String> {
         let Place { node, to } = place;
         let environment = VaultKey::of(key);
         let (password, former) = match task {
-            // Logs are sealed already, also before the first backup brings a password.
+            // WAL segments are already encrypted, even before the first backup creates a password.
             Errand::Log { .. } => (SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?, vec![]),
             _ => self.passwords(state, &environment)?,
         };
@@ -126,7 +126,7 @@ fn share_of(policy: &BackupPolicy) -> Share {
     Share { rate: policy.rate.map(|rate| rate.0), cpu: policy.cpu, io: policy.io }
 }
 
-/// Whether no backup of the environment is known to be there.
+/// Whether the state knows of no backup of the environment in this repository.
 pub(super) fn is_new(state: &State, environment: &VaultKey, Place { node, to }: Place<'_>) -> bool {
     let local = place::Place::is_local(to.map(String::as_str));
     let there = |(other, row): (&WorkloadKey, &Arc<BackupRow>)| {

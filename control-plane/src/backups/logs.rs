@@ -1,5 +1,5 @@
-//! Has agents see to the logs of their databases, again and again. The state is told only when that goes wrong for too long, and
-//! when it goes well again.
+//! Periodically asks agents to ship the WAL of their databases. The state is updated only when shipping has failed for
+//! too long and when it recovers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +17,24 @@ use super::last_word;
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
-/// An agent that was asked brings what is new to its places by itself, for much longer than this.
+/// Interval between requests for one workload. After a request, the agent keeps shipping new WAL for much longer than
+/// this.
 const EVERY: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Logs that are seen to at the same time. Others wait for the next look.
+/// Maximum number of concurrent requests. The rest wait for the next pass.
 const AT_ONCE: usize = 64;
 
-/// What an agent said of a log: what could be lost, and since when it has no gap. None: it did not answer, and nothing is known.
+/// An agent's report on a WAL: the changes at risk, and the time since which the WAL has no gap. `None` if the agent
+/// did not respond.
 type Told = Option<Result<(Option<Unsaved>, Option<Timestamp>), String>>;
 
 /// Runs until `shutdown`.
 pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, shutdown: CancellationToken) {
     let clock = store.env.clock.clone();
     let mut asking: JoinSet<(WorkloadKey, Told)> = JoinSet::new();
-    // When, and whether its workload ran then.
+    // The time of the last request, and whether the workload was running then.
     let mut asked: BTreeMap<WorkloadKey, (Duration, bool)> = BTreeMap::new();
-    // Since when agents have failed at it, where they cannot say themselves.
+    // When shipping first failed, for failures in which the agent cannot report that time itself.
     let mut failing: BTreeMap<WorkloadKey, Timestamp> = BTreeMap::new();
     loop {
         if store.status().is_leader && !store.state().is_at_rest() {
@@ -41,12 +43,12 @@ pub async fn run(store: Store, agents: Arc<dyn AgentCalls>, keys: Keys, shutdown
             for (key, row) in &state.backups {
                 let Some(log) = log_of(&state, key, row) else {
                     if row.unsaved.is_some() {
-                        tell(&store, key, None).await; // it has none any more
+                        tell(&store, key, None).await; // the workload has no WAL now
                     }
                     continue;
                 };
                 let runs = state.allocs_of(key).any(|alloc| !alloc.has_ended());
-                // What a workload leaves when it stops is not left to wait: its host may go next.
+                // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
                 let is_due = |(at, ran): &(Duration, bool)| now.saturating_sub(*at) >= EVERY || (*ran && !runs);
                 if asking.len() < AT_ONCE && asked.get(key).is_none_or(is_due) {
                     asked.insert(key.clone(), (now, runs));
@@ -102,8 +104,8 @@ async fn ask(state: &State, agents: &dyn AgentCalls, keys: &Keys, key: &Workload
     }
 }
 
-/// Asks for a backup if the log needs one to go on from, and tells the state if it is a matter of more than may be lost, or no
-/// longer.
+/// Requests a new base backup if the WAL needs one. Updates the state when the unshipped changes start or stop
+/// exceeding the permitted data loss.
 async fn judge(store: &Store, key: &WorkloadKey, unsaved: Option<Unsaved>, begins: Option<Timestamp>) {
     let (state, now) = (store.state(), store.env.clock.now());
     let Some(row) = state.backups.get(key) else { return };
@@ -131,6 +133,6 @@ async fn tell(store: &Store, key: &WorkloadKey, unsaved: Option<Unsaved>) {
 
 async fn propose(store: &Store, key: &WorkloadKey, step: BackupStep) {
     if let Err(error) = store.propose_leading(Command::Backup { key: key.clone(), step }).await {
-        tracing::info!(workload = %key, %error, "how its log is was not committed; it is tried again"); // with the next look
+        tracing::info!(workload = %key, %error, "how its log is was not committed; it is tried again"); // on the next pass
     }
 }

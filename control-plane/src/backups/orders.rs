@@ -1,4 +1,4 @@
-//! What an agent is asked for a run, and what its answer comes to.
+//! Converts a backup run into a request for its agent, and the agent's response into the run's outcome.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use optimus_core::state::{
 
 use super::keys::{Keys, Place, is_new};
 
-/// Longest time a workload stands still for a backup.
+/// Longest time that a workload is frozen for a backup.
 const FREEZE_MAX: Span = Span::secs(10);
 
-/// What an agent is asked for a run. Asked again, it tells how that is going.
+/// Builds the agent request for a run. Repeating the request makes the agent report the run's progress.
 pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, node: NodeId) -> Result<Order, String> {
     let row = state.backups.get(key);
     let point = row.and_then(|row| backups::point_of(row, &run.task).cloned());
     if run.undo.is_some() {
-        // Another piece of work than the restore, which its agent knows by the id of the run.
+        // The undo needs its own id, because the agent already knows the restore by the run's id.
         let born = row.map_or(0, |row| row.born);
-        let id = scheduled_run_id(key, Timestamp(u64::MAX / 2 - born - run.number)); // far from any instant of a schedule
+        let id = scheduled_run_id(key, Timestamp(u64::MAX / 2 - born - run.number)); // far from any scheduled time
         let directories = point.map(|point| point.directories.clone()).unwrap_or_default();
         return keys.order(state, key, id, run.number, Place { node, to: None }, Errand::Undo { restore: run.id, directories });
     }
@@ -31,7 +31,7 @@ pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, 
     let argv = |run: Option<&Run>| run.map(|run| run.argv()).unwrap_or_default();
     let said = policy.as_ref();
     let dump = argv(said.and_then(|policy| policy.dump.as_ref()));
-    // A database with a log also goes on by it where no moment is asked for: so it begins a history of its own.
+    // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
     let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
     let errand = match &run.task {
         BackupTask::Backup | BackupTask::Save { .. } => {
@@ -68,7 +68,7 @@ pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, 
         }
         BackupTask::Check { part, .. } => {
             let to = point.as_ref().and_then(|point| point.to.as_deref()).map(place::Place::read);
-            // Buckets have sums of their own, and take money for what is read.
+            // Buckets have their own checksums and charge for reads.
             let reads = run.trigger == Trigger::Request || !matches!(to, Some(Ok(place::Place::S3(_))));
             Errand::Check { part: part.filter(|_| reads).map(|(number, of)| Part { number, of }) }
         }
@@ -76,7 +76,7 @@ pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, 
             let stay: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
             let oldest = |point: &Arc<RecoveryPoint>| {
                 let there = stay.iter().filter(|other| other.is_with(point)).map(|other| other.at).min();
-                // On its own disks a node also has what is still to be brought elsewhere.
+                // A node's local disk also holds data that has yet to be shipped elsewhere.
                 let anywhere = stay.iter().map(|other| other.at).min().filter(|_| place::Place::is_local(point.to.as_deref()));
                 there.or(anywhere).unwrap_or(run.created_at)
             };
@@ -97,7 +97,7 @@ pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, 
         BackupTask::Drill { snapshot } => {
             let drill = said.and_then(|policy| policy.drill.clone()).unwrap_or_default();
             let check = argv(drill.check.as_ref());
-            // As far as its log goes: that has to be good as well.
+            // Replay all available WAL, so that the drill verifies it too.
             Errand::Drill(Drill { snapshot: snapshot.clone(), until: until(Some(run.created_at)), check, within: drill.within })
         }
     };
@@ -106,7 +106,7 @@ pub fn order_of(state: &State, keys: &Keys, key: &WorkloadKey, run: &BackupRun, 
     Ok(Order { called_off: run.called_off, ..order })
 }
 
-/// For people: `12.3 MiB`.
+/// Formats a size for display, such as `12.3 MiB`.
 fn size(bytes: u64) -> String {
     let (mut size, mut unit) = (bytes as f64, "B");
     for next in ["KiB", "MiB", "GiB", "TiB"] {
@@ -118,7 +118,7 @@ fn size(bytes: u64) -> String {
     if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
 }
 
-/// `to` is where the repository is that the run was about.
+/// Converts an agent's response into the run's outcome. `to` is the destination of the repository that the run used.
 pub(super) fn outcome(
     state: &State,
     key: &WorkloadKey,
@@ -129,7 +129,7 @@ pub(super) fn outcome(
 ) -> BackupOutcome {
     let told = |said: String| BackupOutcome { said, ..BackupOutcome::default() };
     let goes_on = |reached: &Option<Reached>| reached.as_ref().map(|reached| format!("; {reached}")).unwrap_or_default();
-    let repository = |to: Option<String>, usage| RepositoryUse { node, to, usage, at: Timestamp(0) }; // set when it is committed
+    let repository = |to: Option<String>, usage| RepositoryUse { node, to, usage, at: Timestamp(0) }; // `at` is set on commit
     let row = state.backups.get(key);
     match answer {
         Answer::Backup(made) => {
@@ -139,7 +139,7 @@ pub(super) fn outcome(
             let point = RecoveryPoint {
                 snapshot,
                 at,
-                known_at: at, // set when it is committed
+                known_at: at, // set on commit
                 node,
                 to: to.clone(),
                 volumes,
@@ -157,7 +157,7 @@ pub(super) fn outcome(
         Answer::Copied { snapshots, usage } => {
             let BackupTask::Copy { to } = &run.task else { return BackupOutcome::default() };
             let copy = |Copied { of, snapshot }: Copied| {
-                let original = row?.points.iter().find(|point| point.snapshot == of)?; // removed meanwhile: the copy goes with its time
+                let original = row?.points.iter().find(|point| point.snapshot == of)?; // if the original was removed meanwhile, the copy expires later
                 Some(RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) })
             };
             let copies: Vec<_> = snapshots.into_iter().filter_map(copy).collect();
@@ -169,7 +169,7 @@ pub(super) fn outcome(
         Answer::Drilled(Drilled { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
             let proof = point.map(|point| {
-                let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // the last is set when it is committed
+                let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // `at` is set on commit
                 Proof { snapshot, of, at, took: restored.took, checked }
             });
             let looked = if checked { ", and its check is content" } else { "" };

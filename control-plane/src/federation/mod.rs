@@ -1,7 +1,7 @@
-//! What nodes and copies use, for Prometheus: `/federate?match[]=...`.
+//! Prometheus federation of node and replica usage: `/federate?match[]=...`.
 //!
-//! Values carry the time their agent measured them. A value too old is not given (Prometheus would take it for fresh),
-//! and a node whose values are missing is said to be: `optimus_node_measured` is 0.
+//! Each sample carries the time at which its agent measured it. Stale samples are omitted, because Prometheus would
+//! treat them as fresh. `optimus_node_measured` is 0 for a node that has no samples.
 
 pub mod selector;
 
@@ -16,12 +16,12 @@ pub use selector::{Selector, SelectorError};
 
 use crate::agent_calls::NodeUsage;
 
-/// Values older than this are not given.
+/// Samples older than this are omitted.
 pub const FRESH: Duration = Duration::from_secs(35);
-/// Most series of one answer.
+/// Maximum number of series in one response.
 pub const SERIES_MAX: usize = 50_000;
 
-/// More series than [`SERIES_MAX`] are asked for.
+/// More than [`SERIES_MAX`] series match the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("more than {SERIES_MAX} series match; ask in parts, for example by match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
 pub struct TooMany;
@@ -32,11 +32,11 @@ enum Kind {
 }
 
 struct Family {
-    /// After `optimus_node_` or `optimus_allocation_`.
+    /// The part of the name after `optimus_node_` or `optimus_allocation_`.
     name: &'static str,
     help: &'static str,
     kind: Kind,
-    /// What one unit of the figure is in the family's unit.
+    /// Factor that converts the raw value into the family's unit.
     scale: f64,
     value: fn(&Figures) -> Option<u64>,
 }
@@ -68,10 +68,10 @@ const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, 
     Family { name, help, kind, scale, value }
 }
 
-/// Labels in the order they are written.
+/// Labels in output order.
 type Labels<'a> = Vec<(&'a str, &'a str)>;
 
-/// The text of every series that one of `selectors` asks for.
+/// Renders every series that matches one of `selectors` in the Prometheus text format.
 pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, selectors: &[Selector]) -> Result<String, TooMany> {
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
     let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.came) <= FRESH);
@@ -97,7 +97,7 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
         out.family(&format!("optimus_allocation_{}", family.name), family.help, &family.kind, |put| {
             for (node, usage) in &nodes {
                 for (id, measured) in &usage.allocs {
-                    // One the state does not know is about to be forgotten by its agent too.
+                    // Skip allocations that are not in the state; their agent is about to forget them too.
                     let (Some(value), Some(alloc)) = ((family.value)(&measured.figures), state.allocs.get(id)) else { continue };
                     let name = alloc.name();
                     let labels = vec![
@@ -123,7 +123,7 @@ struct Text<'a> {
 }
 
 impl Text<'_> {
-    /// Writes a family's series, and its head before the first.
+    /// Writes a family's matching series, with the HELP and TYPE lines before the first.
     fn family(
         &mut self,
         name: &str,
@@ -146,7 +146,7 @@ impl Text<'_> {
                     Kind::Counter => "counter",
                     Kind::Gauge => "gauge",
                 };
-                let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // a String takes everything
+                let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // writing to a String cannot fail
             }
             text.push_str(name);
             for (n, (label, value)) in labels.iter().enumerate() {
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::agent_calls::Measured;
 
-    /// A row with what tests care for; the rest is as when a field is new.
+    /// Builds a row from the fields that matter to the test. The others take their serde defaults.
     fn row<T: serde::de::DeserializeOwned>(fields: serde_json::Value) -> Arc<T> {
         Arc::new(serde_json::from_value(fields).unwrap())
     }

@@ -1,14 +1,14 @@
-//! Which series a Prometheus server asks for: `optimus_node_memory_bytes{node=~"db-.*"}`.
+//! Parses Prometheus series selectors, such as `optimus_node_memory_bytes{node=~"db-.*"}`.
 //!
-//! The grammar is that of Prometheus' instant vector selectors without offset and `@`.
+//! The grammar is that of instant vector selectors, without `offset` and `@`.
 
 use regex::Regex;
 
-/// Longest selector.
+/// Maximum length of a selector in bytes.
 pub const SELECTOR_MAX: usize = 4096;
-/// Most matchers of one selector.
+/// Maximum number of matchers in a selector.
 const MATCHERS_MAX: usize = 32;
-/// What a compiled expression may take.
+/// Size limit for a compiled regular expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +26,7 @@ enum Test {
     NotMatches(Regex),
 }
 
-/// One selector: every matcher must hold.
+/// A series selector. A series must satisfy every matcher.
 #[derive(Debug)]
 pub struct Selector {
     matchers: Vec<(String, Test)>,
@@ -66,7 +66,7 @@ impl Selector {
                 rest.space();
                 let value = rest.quoted().ok_or_else(|| fail(format!("a quoted value was expected at `{}`", rest.shown())))?;
                 let regex = || {
-                    // Anchored, as Prometheus does it.
+                    // Anchored, as in Prometheus.
                     let built = regex::RegexBuilder::new(&format!("^(?s:{value})$")).size_limit(REGEX_BYTES_MAX).build();
                     built.map_err(|error| {
                         fail(format!("`{value}` is not an expression: {}", error.to_string().lines().last().unwrap_or_default()))
@@ -91,14 +91,14 @@ impl Selector {
         if !rest.0.trim().is_empty() {
             return Err(fail(format!("nothing more was expected at `{}`", rest.shown())));
         }
-        // Prometheus refuses these too: they ask for everything by mistake.
+        // Prometheus rejects these too, because they usually select everything by mistake.
         if !matchers.iter().any(|(_, test)| !test.holds("")) {
             return Err(fail("at least one matcher must exclude an empty value".into()));
         }
         Ok(Selector { matchers })
     }
 
-    /// Whether a series of this name and these labels is asked for. A label it does not have is empty.
+    /// Whether the selector matches a series with this name and these labels. A missing label counts as empty.
     pub fn matches(&self, name: &str, labels: &[(&str, &str)]) -> bool {
         self.matchers.iter().all(|(label, test)| {
             let value = if label == NAME { name } else { labels.iter().find(|(l, _)| l == label).map_or("", |(_, v)| v) };
@@ -118,7 +118,7 @@ impl Test {
     }
 }
 
-/// What is still to be read.
+/// The unparsed remainder of the input.
 struct Rest<'a>(&'a str);
 
 impl<'a> Rest<'a> {
@@ -143,7 +143,7 @@ impl<'a> Rest<'a> {
     fn shown(&self) -> String {
         self.0.chars().take(20).collect()
     }
-    /// A value in double or single quotes, with backslash escapes.
+    /// Parses a value in double or single quotes, with backslash escapes.
     fn quoted(&mut self) -> Option<String> {
         let quote = self.0.chars().next().filter(|c| matches!(c, '"' | '\''))?;
         let mut value = String::new();

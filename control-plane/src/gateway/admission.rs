@@ -1,38 +1,38 @@
-//! Limits on peers that have not shown who they are.
+//! Limits on unauthenticated peers.
 //!
-//! A place is held from the first packet until the peer has proved itself (or gone). Nothing an
-//! unproven peer sends changes anything else.
+//! A peer holds a permit from its first packet until it authenticates or disconnects. Nothing else that an
+//! unauthenticated peer sends changes any state.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Unproven peers at once, in all and from one address (many agents may share one behind a NAT).
+/// Maximum number of unauthenticated peers, in total and per address. Many agents may share one address behind a NAT.
 pub const PLACES: usize = 256;
 pub const PLACES_PER_ADDRESS: usize = 64;
-/// With this many places taken, peers must prove their address first (one more round trip).
+/// Once this many permits are taken, peers must validate their address first, which costs one more round trip.
 const BUSY: usize = 32;
 
-/// Failed joins from one address within [`FAILURE_WINDOW`] before it must wait.
+/// An address is rate-limited after this many failed joins within [`FAILURE_WINDOW`].
 pub const FAILURES_MAX: u32 = 10;
 pub const FAILURE_WINDOW: Duration = Duration::from_secs(60);
-/// Addresses remembered for failed joins; the oldest gives way.
+/// Maximum number of addresses tracked for failed joins. The oldest is evicted.
 const FAILURE_ADDRESSES: usize = 4096;
 
 #[derive(Default)]
 struct Inner {
     taken: usize,
     by_address: BTreeMap<IpAddr, usize>,
-    /// Start of the window and failures in it.
+    /// The start of each address's window, and the number of failures in it.
     failures: BTreeMap<IpAddr, (Duration, u32)>,
 }
 
-/// Counts places and failures.
+/// Tracks admission permits and failed joins.
 #[derive(Default)]
 pub struct Admission(Mutex<Inner>);
 
-/// One unproven peer; given back when dropped.
+/// The permit of one unauthenticated peer, released on drop.
 pub struct Place {
     admission: Arc<Admission>,
     address: IpAddr,
@@ -44,14 +44,14 @@ impl Admission {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()) // counts stay right: no code panics in between
+        self.0.lock().unwrap_or_else(|e| e.into_inner()) // the counts stay consistent: nothing panics while holding the lock
     }
 
     pub fn busy(&self) -> bool {
         self.inner().taken >= BUSY
     }
 
-    /// A place for a peer, or `None` when all are taken.
+    /// Takes a permit for a peer, or returns `None` if a limit is reached.
     pub fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
         let mut inner = self.inner();
         if inner.taken >= PLACES {
@@ -66,7 +66,7 @@ impl Admission {
         Some(Place { admission: self.clone(), address })
     }
 
-    /// How long `address` must wait before its next try to join; `None`: it may try.
+    /// Returns how long `address` must wait before its next join attempt, or `None` if it may try now.
     pub fn must_wait(&self, address: IpAddr, now: Duration) -> Option<Duration> {
         let inner = self.inner();
         let &(since, count) = inner.failures.get(&address)?;
@@ -74,7 +74,7 @@ impl Admission {
         (count >= FAILURES_MAX && now < end).then(|| end - now)
     }
 
-    /// Notes a failed join.
+    /// Records a failed join.
     pub fn failed(&self, address: IpAddr, now: Duration) {
         let mut inner = self.inner();
         if !inner.failures.contains_key(&address) && inner.failures.len() >= FAILURE_ADDRESSES {

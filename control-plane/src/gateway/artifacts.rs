@@ -1,5 +1,5 @@
-//! Streams agents open: for the artifacts their copies run from, with those that their builds made, and for [`repositories`]
-//! that other nodes keep.
+//! Serves the streams that agents open: artifact downloads for replicas, uploads of build output, and access to
+//! [`repositories`] on other nodes.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -19,26 +19,26 @@ use tokio::task::JoinSet;
 use super::{Shared, repositories};
 use crate::artifacts::{Artifacts, works_on};
 
-/// Longest first frame of a stream.
+/// Maximum size of a stream's first frame.
 const REQUEST_MAX: usize = 4 << 10;
-/// Bytes read from the disk at once.
+/// Bytes read from disk at a time.
 const STEP: usize = 256 << 10;
-/// Longest an agent may leave the stream full.
+/// A transfer is aborted if the agent stalls it for this long.
 const STALLED: Duration = Duration::from_secs(60);
-/// Longest wait until most servers have what a build made. The agent offers it again.
+/// Timeout for replicating build output to a majority of servers. The agent then offers it again.
 const STORED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Serves the streams of one agent; ends with its session.
+/// Serves one agent's streams until its session ends.
 pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: NodeId, version: u16) {
     let Some(artifacts) = shared.artifacts.get().filter(|_| version >= VERSION_ARTIFACTS) else {
         return std::future::pending().await;
     };
-    let mut open = JoinSet::new(); // ends all of them with the session; the transport bounds how many there are
+    let mut open = JoinSet::new(); // dropped with the session, which aborts the tasks; the transport bounds their number
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => drop(open.spawn(answer(shared.clone(), artifacts.clone(), node, send, receive))),
-                Err(_) => return std::future::pending().await, // the reader of the session says why
+                Err(_) => return std::future::pending().await, // the session's reader reports the cause
             },
             Some(ended) = open.join_next() => if ended.is_err_and(|e| e.is_panic()) {
                 tracing::error!(%node, "serving an agent's request panicked");
@@ -59,17 +59,17 @@ async fn answer(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, se
                 Ok(()) => writer.send(ArtifactTaken {}).await,
                 Err(why) => writer.send(Refused { code: code::CONFLICT.code.into(), message: why }).await,
             };
-            let _ = told.and_then(|()| writer.finish()); // the agent may have left; it offers it again
+            let _ = told.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
             return;
         }
         Ok(Ok(Some(_))) => Err((&code::BAD_REQUEST, "this server does not know the request".to_owned())),
-        _ => return, // it left
+        _ => return, // the agent disconnected
     };
     let (file, offset) = match given {
         Ok(given) => given,
         Err((code, message)) => {
             let refused = Refused { code: code.code.into(), message };
-            let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the asker may have left
+            let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the agent may have disconnected
             return;
         }
     };
@@ -80,7 +80,8 @@ async fn answer(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, se
 
 type No = (&'static optimus_common::reason::Code, String);
 
-/// The file an agent asks for, after its head was sent. It gets what its own copies run from, and nothing else.
+/// Sends the header of a requested artifact and returns its file and offset. An agent may download only the artifacts
+/// that its node needs.
 async fn give(
     shared: &Shared,
     artifacts: &Artifacts,
@@ -114,7 +115,7 @@ async fn send_file(file: File, offset: u64, mut to: SendStream) -> std::io::Resu
     }
 }
 
-/// Takes what a build of the agent made, and waits until most servers have it.
+/// Receives the output of an agent's build and waits until a majority of servers hold it.
 async fn take(
     shared: &Shared,
     artifacts: &Artifacts,

@@ -1,5 +1,5 @@
-//! Requests to agents: each on a stream of its own, with the stream's flow control as back-pressure. To the agent itself
-//! if it is connected here, else through the server it is connected to ([`relay`]).
+//! Sends requests to agents. Each request has its own stream, whose flow control provides backpressure. A request goes
+//! directly to an agent that is connected here, and otherwise through the server that holds its session ([`relay`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,20 +26,20 @@ use crate::agent_calls::{
 };
 use crate::breakers::Downstream;
 
-/// Longest wait for an agent's first word.
+/// Timeout for the first frame of an agent's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a sign of life. An agent takes half as long to give up a silent server and dial another.
+/// Timeout of a liveness probe. An agent takes half as long to abandon a silent server and dial another.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
-/// Longest frame of an answer; agents cut theirs at 64 KiB of text.
+/// Maximum size of a response frame. Agents split theirs at 64 KiB of text.
 const CHUNK_MAX: usize = 512 << 10;
-/// And of a history: every metric at the most points.
+/// Maximum size of a history response: every metric at the maximum number of points.
 const HISTORY_MAX: usize = 1 << 20;
-/// And of a word about work: the entries of a directory in a backup.
+/// Maximum size of a backup or build update. The largest is a directory listing from a backup.
 const WORD_MAX: usize = 4 << 20;
-/// Chunks held for a slow reader; then the agent waits.
+/// Chunks buffered for a slow reader before the agent has to wait.
 const CHUNKS_WAITING: usize = 4;
 
-/// A stream of its own to the agent of a node, wherever that is connected.
+/// Opens a new stream to a node's agent, on whichever server it is connected to.
 pub(super) async fn open(shared: &Shared, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
     match shared.sessions.get(node) {
         Some(session) => session.connection.open_bi().await.map_err(|_| AgentCallError::NotConnected),
@@ -47,12 +47,12 @@ pub(super) async fn open(shared: &Shared, node: NodeId) -> Result<(SendStream, R
     }
 }
 
-/// Whether a host that is this node is connected, here or to another server, and answers now.
+/// Whether an agent with this node's identity is connected to any server and responds now.
 pub(super) async fn answers(shared: &Shared, node: NodeId) -> bool {
     let asked = async {
         let (send, receive) = open(shared, node).await.ok()?;
         let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, CHUNK_MAX));
-        // No agent takes a ping on such a stream, and each says so: as good an answer as any.
+        // Every agent rejects a ping on this kind of stream, and the rejection proves that it is alive.
         writer.send(Ping { n: 0 }).await.ok()?;
         reader.next().await.ok()?
     };
@@ -60,7 +60,7 @@ pub(super) async fn answers(shared: &Shared, node: NodeId) -> bool {
 }
 
 impl Gateway {
-    /// Sends a request on a stream of its own and waits for the first frame of the answer.
+    /// Sends a request on a new stream and waits for the first frame of the response.
     async fn ask(
         &self,
         node: NodeId,
@@ -85,7 +85,7 @@ impl Gateway {
         answer.map_err(|_| AgentCallError::TimedOut)?
     }
 
-    /// The words of an agent about work that goes on whether or not anybody listens.
+    /// Streams an agent's updates about a task that continues even if the receiver is dropped.
     async fn words<W: Send + 'static>(
         &self,
         node: NodeId,
@@ -99,7 +99,7 @@ impl Gateway {
         }
         let stop = self.shared.stop.clone();
         self.shared.tasks.spawn(async move {
-            // Without a last word the work goes on, and is asked for again.
+            // If the stream ends without a result, the task continues and the caller repeats the request.
             while let Ok(Some(message)) = next {
                 let Some(word) = read(message) else { return reader.stop() };
                 if give.send(word).await.is_err() {
@@ -115,9 +115,9 @@ impl Gateway {
         Ok(take)
     }
 
-    /// The lines of a log, until its end or until nobody takes them any more.
+    /// Streams a log until it ends or the receiver is dropped.
     async fn lines(&self, node: NodeId, request: impl Into<Message>) -> Result<mpsc::Receiver<LogChunk>, AgentCallError> {
-        // An agent answers at once: with lines, with an empty chunk, or with a refusal.
+        // An agent responds immediately with lines, an empty chunk or a refusal.
         let (mut reader, first) = self.ask(node, request, CHUNK_MAX).await?;
         let first = match first {
             Ok(Some(Message::LogChunk(chunk))) => Some(chunk),
@@ -137,7 +137,7 @@ impl Gateway {
             loop {
                 let next = tokio::select! {
                     next = reader.next() => next,
-                    // A half-read frame does not matter: nobody wants it.
+                    // Dropping a half-read frame is fine, because the receiver is gone.
                     () = give.closed() => return reader.stop(),
                     () = stop.cancelled() => return,
                 };
@@ -177,7 +177,7 @@ impl AgentCalls for Gateway {
         Box::pin(async move {
             let here = self.usages_here(watch);
             let elsewhere = relay::usages(&self.shared, &self.endpoint, watch).await;
-            // An agent that has just moved is known to two servers: the newer word counts.
+            // An agent that has just moved is known to two servers. Use the newer sample.
             let mut all: BTreeMap<NodeId, NodeUsage> = here.into_iter().collect();
             for (node, usage) in elsewhere {
                 if all.get(&node).is_none_or(|known| known.came < usage.came) {
@@ -233,7 +233,7 @@ impl AgentCalls for Gateway {
             match from_agent.next().await {
                 Ok(Some(Message::Fetched(Fetched { error: None }))) => Ok(()),
                 Ok(Some(Message::Fetched(Fetched { error: Some(why) }))) => Err(AgentCallError::Refused(why)),
-                // An older agent does not know the request; its copies fetch when they start.
+                // An older agent does not support the request; its replicas fetch when they start.
                 Ok(Some(Message::Refused(_))) => Ok(()),
                 _ => Err(AgentCallError::NotConnected),
             }

@@ -1,8 +1,8 @@
-//! Tells sessions when the desired set of their node may have changed, and what in it.
+//! Wakes a session when its node's desired set may have changed, and computes the changes.
 //!
-//! Comparing two states costs as much as they differ, so a change that concerns one node wakes one
-//! session, however many are connected. A wake-up carries no data: the session reads the whole set
-//! and sends what is another than in the one it sent last.
+//! The cost of diffing two states is proportional to their difference, so a change to one node wakes one session
+//! regardless of how many are connected. A wake-up carries no data: the session reads the whole set and sends what
+//! differs from the set it sent last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use optimus_core::state::{Alloc, State};
 
 use super::Shared;
 
-/// Nodes whose desired set may differ between two states.
+/// Returns the nodes whose desired set may differ between two states.
 fn concerned(before: &State, now: &State) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
     for change in before.allocs.diff(&now.allocs) {
@@ -32,8 +32,8 @@ fn concerned(before: &State, now: &State) -> BTreeSet<NodeId> {
     nodes
 }
 
-/// What can change of that which a node is told of a copy: the spec is that of its release. Most changes of a copy are reports of the
-/// node itself.
+/// The mutable fields of an allocation that are sent to its node. The release determines the spec. Most other changes
+/// to an allocation are the node's own status reports.
 #[derive(Debug, PartialEq)]
 struct Known {
     run: bool,
@@ -48,7 +48,7 @@ impl Known {
     }
 }
 
-/// A desired set as an agent was told it.
+/// A desired set as it was sent to an agent.
 #[derive(Debug, PartialEq)]
 pub struct Told(BTreeMap<AllocId, Known>);
 
@@ -57,12 +57,12 @@ impl Told {
         Told(desired_allocs(state, node).map(|alloc| (alloc.id, Known::of(alloc))).collect())
     }
 
-    /// Whether the agent knows the copy as it is.
+    /// Whether the agent already has the allocation in its current form.
     pub fn has(&self, alloc: &Alloc) -> bool {
         self.0.get(&alloc.id).is_some_and(|known| *known == Known::of(alloc))
     }
 
-    /// The copies that are not in the set `now`.
+    /// Returns the allocations that are missing from the set `now`.
     pub fn gone(&self, now: &Told) -> Vec<AllocId> {
         self.0.keys().filter(|id| !now.0.contains_key(id)).copied().collect()
     }
@@ -70,7 +70,7 @@ impl Told {
 
 pub async fn run(shared: Arc<Shared>) {
     let mut applied = shared.store.applied();
-    // At first everybody is told: what changed since a run before this one, if there was any, woke nobody.
+    // Wake every session on the first pass, because changes made while this loop was not running woke none.
     applied.mark_changed();
     let mut before: Arc<State> = Arc::default();
     loop {
@@ -99,7 +99,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(Uuid::from_u128(1));
 
-    /// A node with these copies: id, release, and whether it should run.
+    /// Builds a state with one node and these allocations: id, release, and whether it should run.
     fn state(copies: impl Iterator<Item = (u128, u64, bool)>) -> State {
         let name = |text: &str| Name::new(text).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn of_hundreds_of_copies_an_agent_is_told_those_that_are_others_now() {
         let before = state((1..=200).map(|id| (id, 1, true)));
-        // One has gone and one is new; one goes on under another release, and one is to stop.
+        // One is removed, one is added, one changes release and one is to stop.
         let now = state((2..=201).map(|id| (id, if id == 7 { 2 } else { 1 }, id != 9)));
         let (was, is) = (Told::of(&before, NODE), Told::of(&now, NODE));
         let allocs = told(desired_allocs(&now, NODE).filter(|alloc| !was.has(alloc)));

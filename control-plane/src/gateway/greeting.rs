@@ -1,4 +1,5 @@
-//! From an agent's certificate to its welcome: who it is, and what it may say of its node. Here too its certificate is renewed.
+//! The agent handshake: authenticates the certificate, validates the node's facts and sends the welcome. Also renews
+//! agent certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,16 @@ use super::{HEARTBEAT, Shared, calls};
 use crate::identity::CheckedRequest;
 use crate::store::ProposeError;
 
-/// How long a greeting waits for this server to reach what the agent holds already.
+/// How long the handshake waits for this server to catch up with the agent's generation.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// How often events tell of a host that claims to be a node which another one is. Agents of before ask on and on, and would push
-/// all other events out.
+/// Minimum interval between events about a duplicate node identity. Older agents retry forever and would push out all
+/// other events.
 const SECOND_TOLD_EVERY: Span = Span::secs(3600);
-/// Longest text in a node's facts, and most entries of its lists.
+/// Maximum string length in a node's facts, and maximum number of entries in each list.
 const FACT_TEXT_MAX: usize = 512;
 const FACT_ENTRIES_MAX: usize = 128;
 
-/// Why an agent is sent away.
+/// The reason for refusing an agent.
 #[derive(Debug)]
 pub(super) struct No {
     pub code: &'static Code,
@@ -42,7 +43,7 @@ impl No {
     }
 }
 
-/// The highest version both sides speak.
+/// Returns the highest protocol version that both sides support.
 pub fn negotiate(ours: (u16, u16), theirs: (u16, u16)) -> Option<u16> {
     let highest = ours.1.min(theirs.1);
     (highest >= ours.0.max(theirs.0) && theirs.0 <= theirs.1).then_some(highest)
@@ -52,16 +53,17 @@ pub fn mismatch(theirs: (u16, u16)) -> String {
     format!("the agent speaks protocol versions {} to {}, this server {} to {}", theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1)
 }
 
-/// The proven holder of an agent's certificate.
+/// An agent that has authenticated with its certificate.
 pub(super) struct Peer {
     pub node: NodeId,
     key_fingerprint: [u8; 32],
     pub not_after: Timestamp,
-    /// The handshake lets some through that may renew and nothing else: why.
+    /// Set if the TLS handshake accepted a certificate that is valid only for renewal. Holds the reason.
     pub only_renew: Option<String>,
 }
 
-/// Who the certificate speaks for. The handshake has checked that our CA signed it, or that its key is on record.
+/// Identifies the agent from its certificate. The TLS handshake has verified that the cluster's CA signed it, or that
+/// its key is registered.
 pub(super) fn identify(shared: &Shared, connection: &Connection) -> Result<Peer, No> {
     let chain = connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
     let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
@@ -87,7 +89,8 @@ pub(super) fn identify(shared: &Shared, connection: &Connection) -> Result<Peer,
     Ok(Peer { node, key_fingerprint: identity.key_fingerprint, not_after: identity.not_after, only_renew })
 }
 
-/// The node's row, if the key is the one on record. A removed node has none: that is how it is revoked.
+/// Returns the node's row if the peer's key is the registered one. A removed node has no row, which is how it is
+/// revoked.
 pub(super) fn on_record<'a>(state: &'a State, peer: &Peer) -> Result<&'a Node, No> {
     let Some(node) = state.nodes.get(&peer.node) else {
         return Err(No::new(&code::NODE_REFUSED, format!("node {} is not in this cluster: it was removed, or never joined", peer.node)));
@@ -98,7 +101,7 @@ pub(super) fn on_record<'a>(state: &'a State, peer: &Peer) -> Result<&'a Node, N
     Ok(node)
 }
 
-/// [`on_record`], asked again of the newest state before anyone is refused.
+/// Like [`registered_node`], but checks again with a linearizable read before refusing.
 async fn admitted(shared: &Shared, peer: &Peer) -> Result<Arc<State>, No> {
     let state = shared.store.state();
     if on_record(&state, peer).is_ok() {
@@ -113,11 +116,12 @@ fn unavailable(error: ProposeError) -> No {
     No::new(&code::NO_LEADER, error.to_string())
 }
 
-/// What an agent said of its node, and the cluster's version it was told at.
+/// The facts that an agent reported, and the cluster version at which they were recorded.
 pub(super) struct Facts {
     pub said: NodeFacts,
     pub told_at: u32,
-    /// It is up by another boot: it restarted before it was missed, or there are two hosts with one identity.
+    /// The node is up under a different boot id: it rebooted before it was declared down, or two hosts share one
+    /// identity.
     pub is_another_boot: bool,
 }
 
@@ -125,7 +129,7 @@ pub(super) fn cluster_version(state: &State) -> u32 {
     state.cluster.as_ref().map_or(1, |c| c.version)
 }
 
-/// Checks the greeting and brings the node up. Gives the generation the agent holds, and its facts.
+/// Validates the agent's `Hello` and marks the node up. Returns the welcome, the agent's generation and its facts.
 pub(super) async fn welcome(shared: &Shared, peer: &Peer, hello: Hello) -> Result<(Welcome, u64, Facts), No> {
     let Hello { versions, node, generation, facts } = hello;
     let version = negotiate(PROTOCOL, versions).ok_or_else(|| No::new(&code::PROTOCOL_MISMATCH, mismatch(versions)))?;
@@ -153,12 +157,13 @@ pub(super) async fn welcome(shared: &Shared, peer: &Peer, hello: Hello) -> Resul
     Ok((Welcome { version, cluster: shared.identity.cluster(), heartbeat: HEARTBEAT.into() }, generation, facts))
 }
 
-/// As far as a host can be told from a copy of its disk. One that restarted, or has another address now, is not the same either.
+/// Best-effort check that distinguishes a host from a clone of its disk. A host that rebooted or changed address also
+/// counts as different.
 fn is_same_host(known: &NodeFacts, said: &NodeFacts) -> bool {
     (&known.boot_id, &known.name, &known.address) == (&said.boot_id, &said.name, &said.address)
 }
 
-/// Sends a host away that claims to be a node which another host is, and has people know.
+/// Refuses a host that claims another live host's node identity, and records an event.
 async fn second(shared: &Shared, row: &Node, version: u32, said: NodeFacts) -> No {
     let Node { id, facts: first, .. } = row;
     let (subject, words) = (format!("node/{}", first.name), Happened::second_host(&said.name, &said.address).to_string());
@@ -174,7 +179,7 @@ async fn second(shared: &Shared, row: &Node, version: u32, said: NodeFacts) -> N
     No::new(&code::NODE_TWICE, format!("{} at {} is this node already, and answers", first.name, first.address))
 }
 
-/// A server that hears no leader holds no sessions: what its agents say would reach nobody.
+/// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.
 pub(super) fn open_to_agents(shared: &Shared) -> Result<(), No> {
     let now = shared.store.env.clock.monotonic();
     match shared.leases.serving_since(now, &shared.store.status()) {
@@ -183,8 +188,9 @@ pub(super) fn open_to_agents(shared: &Shared) -> Result<(), No> {
     }
 }
 
-/// A desired set never goes back, so a follower that is behind what the agent holds would have nothing to tell it. The
-/// leader is never behind: if it seems so, the cluster was restored from a backup, and the agent waits there.
+/// Waits until this server's state has reached the agent's generation. Desired sets never go backwards, so a lagging
+/// follower would have nothing to send. The leader is never behind: if it appears to be, the cluster was restored from
+/// a backup, and the agent stays connected and waits.
 async fn caught_up(shared: &Shared, generation: u64) -> Result<(), No> {
     let mut applied = shared.store.applied();
     let reached = async {
@@ -203,7 +209,7 @@ async fn caught_up(shared: &Shared, generation: u64) -> Result<(), No> {
     }
 }
 
-/// Bounds what a node may put into the replicated state about itself.
+/// Limits the size and content of the facts that a node can write to the replicated state.
 pub(super) fn check_facts(facts: &NodeFacts) -> Result<(), String> {
     let NodeFacts {
         name,
@@ -269,8 +275,8 @@ pub(super) fn check_facts(facts: &NodeFacts) -> Result<(), String> {
     Ok(())
 }
 
-/// Issues a fresh certificate for the same node and key. A new key would lock out an agent that lost
-/// the answer; whoever wants one joins again.
+/// Issues a new certificate for the same node and key. Changing the key would lock out an agent that lost the response,
+/// so a new key requires joining again.
 pub(super) async fn renew(shared: &Shared, peer: &Peer, request: &RenewRequest) -> Result<(RenewAnswer, Timestamp), No> {
     admitted(shared, peer).await?;
     let key = CheckedRequest::parse(&request.csr).map_err(|e| No::new(&code::BAD_REQUEST, Chain(&e).to_string()))?;

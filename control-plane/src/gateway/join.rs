@@ -1,7 +1,7 @@
-//! Join tokens: making them and redeeming them.
+//! Creates and redeems join tokens.
 //!
-//! A token is used once it has admitted a node, in the same command. A joiner that lost the answer asks
-//! again with the same key and gets a certificate for the node it already is, without a second use.
+//! The command that admits a node also consumes one use of the token. A joining host that lost the response retries
+//! with the same key and gets a certificate for its existing node, without consuming another use.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,15 +28,15 @@ use crate::identity::CheckedRequest;
 use crate::identity::ca::AGENT_LIFETIME;
 use crate::join_tokens::{JoinTokenError, JoinTokens};
 
-/// Longest life and most uses of a token.
+/// Maximum lifetime and number of uses of a token.
 pub const TTL_MAX: Span = Span(30 * 24 * 3_600_000);
 pub const USES_MAX: u32 = 10_000;
 const SECRET_BYTES: usize = 32;
-/// Longest join request.
+/// Maximum size of a join request.
 const REQUEST_MAX: usize = 16 << 10;
-/// Longest host name.
+/// Maximum length of a host name.
 const NAME_MAX: usize = 253;
-/// Time the answer gets to arrive.
+/// Timeout for delivering the response.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
 impl JoinTokens for Gateway {
@@ -76,7 +76,7 @@ async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<Joi
     Ok(JoinTokenAnswer { token: token.encode(), id: id.to_string(), expires_at, uses })
 }
 
-/// Why a joiner is sent away.
+/// The reason for refusing a join.
 struct No {
     code: &'static Code,
     message: String,
@@ -88,7 +88,7 @@ impl No {
     }
 }
 
-/// Serves one joiner.
+/// Serves one join request.
 pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: Place) {
     let address = connection.remote_address();
     let request = async {
@@ -147,7 +147,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: 
     }
 }
 
-/// Who asks.
+/// A join request from an agent or a server.
 enum Joiner {
     Agent(JoinRequest),
     Server(ServerJoinRequest),
@@ -162,12 +162,12 @@ impl Joiner {
     }
 }
 
-/// What a stranger calls a token, fit for a log.
+/// Sanitizes and truncates untrusted text for logging.
 fn short(text: &str) -> String {
     text.chars().filter(|c| c.is_ascii_graphic()).take(40).collect()
 }
 
-/// Checks token and secret. A wrong secret and an unknown token get the same answer in the same time.
+/// Verifies a token's secret. A wrong secret and an unknown token give the same result in the same time.
 fn check<'a>(state: &'a State, id: Option<TokenId>, secret: &str) -> Option<&'a TokenRow> {
     let row = id.and_then(|id| state.tokens.get(&id));
     let stored = row.map_or([0u8; 32].as_slice(), |row| row.secret_hash.as_slice());
@@ -175,13 +175,14 @@ fn check<'a>(state: &'a State, id: Option<TokenId>, secret: &str) -> Option<&'a 
     row.filter(|_| same).map(|row| &**row)
 }
 
-/// The token the joiner holds, with the state it was found in.
+/// Validates the presented token, and returns it with the state in which it was found.
 async fn token_of(shared: &Shared, versions: (u16, u16), token_id: &str, secret: &str, wanted: Role) -> Result<(Arc<State>, TokenRow), No> {
     if super::greeting::negotiate(PROTOCOL, versions).is_none() {
         return Err(No { code: &code::PROTOCOL_MISMATCH, message: super::greeting::mismatch(versions) });
     }
     let id: Option<TokenId> = token_id.parse().ok();
-    // The newest: the token may have been made on another server a moment ago, and the joiner let in by one whose answer was lost.
+    // Use a linearizable read: another server may have just created the token, or admitted this host in a response that
+    // was lost.
     let state = shared.store.read().await.map_err(unavailable)?;
     let Some(row) = check(&state, id, secret) else {
         return Err(No::token("the join token is not known: wrong, revoked, or of another cluster"));
@@ -215,13 +216,13 @@ async fn redeem(shared: &Shared, request: &JoinRequest) -> Result<JoinAnswer, No
             (node, Command::AdmitNode { token: row.id, node, name: name.clone(), key_fingerprint, certificate_expires_at: expires_at })
         }
     };
-    // Signed before it is committed: a signature that fails must not use up the token.
+    // Sign before committing, so that a failed signature does not consume the token.
     let issued = shared.identity.issue_agent(&key, node).map_err(|e| {
         tracing::error!(error = %Chain(&e), "failed to issue a certificate");
         No { code: &code::INTERNAL, message: "the server failed to issue a certificate; its log says why".into() }
     })?;
     match shared.store.propose(command).await.map_err(unavailable)? {
-        // Another joiner was faster, or the clock moved on.
+        // Another host used the token first, or it has just expired.
         Applied::Refused(refusal @ (Refusal::TokenUnknown | Refusal::TokenExpired | Refusal::TokenUsedUp | Refusal::TokenRole { .. })) => {
             Err(No::token(refusal.to_string()))
         }
@@ -230,7 +231,7 @@ async fn redeem(shared: &Shared, request: &JoinRequest) -> Result<JoinAnswer, No
     }
 }
 
-/// Admits a server and hands it what makes it one.
+/// Admits a server and returns the credentials and membership that it needs.
 async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<ServerJoinAnswer, No> {
     let ServerJoinRequest { versions, token_id, secret, csr, server } = request;
     let (state, row) = token_of(shared, *versions, token_id, secret, Role::Server).await?;
@@ -258,7 +259,7 @@ async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<S
     }
     let mut state = shared.store.state();
     if known(&state).is_none() {
-        // Committed through another server, and not applied here yet.
+        // The command was committed through another server and is not yet applied here.
         state = shared.store.read().await.map_err(unavailable)?;
     }
     let internal = |message: &str| No { code: &code::INTERNAL, message: message.into() };

@@ -1,4 +1,5 @@
-//! The keys on record, for handshakes: those of the other servers, and those of the nodes in the replicated state.
+//! The registered public keys that TLS handshakes check: those of other servers, and those of the nodes in the
+//! replicated state.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use optimus_host::tls::PinnedKeys;
 
 use crate::store::Store;
 
-/// Asked in every handshake. A node without a row (removed, or never joined) has no key here.
+/// Key lookup for every handshake. A node without a row (removed, or never joined) has no key.
 pub struct KnownKeys {
     servers: Arc<dyn PinnedKeys>,
     store: Store,

@@ -1,7 +1,7 @@
-//! What each workload used in the last half hour, so that a list of workloads need not ask an agent for each row.
+//! Each workload's resource usage over the last half hour, so that listing workloads needs no agent request per row.
 //!
-//! Every minute every server adds up what its own nodes say of their copies, and asks the others for theirs. As with
-//! [`totals`](super::totals) it is kept in memory alone: after a start it begins anew.
+//! Every minute, each server sums the replica usage that its own nodes report and queries the other servers for theirs.
+//! Like [`cluster_usage`](super::cluster_usage), the history is kept only in memory and is lost on restart.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use super::{Shared, relay};
 const STEP: Span = Span::secs(60);
 const POINTS: usize = 30;
 
-/// Of every workload that something was measured of.
+/// The usage series of every workload that has samples.
 #[derive(Debug, Clone, Default)]
 pub struct Lines(BTreeMap<WorkloadKey, Arc<WorkloadUsage>>);
 
@@ -25,7 +25,7 @@ impl Lines {
         self.0.get(key).cloned()
     }
 
-    /// Begins a step. What has used nothing for as long as a line reaches is forgotten.
+    /// Appends one step. Workloads with no sample in the whole window are dropped.
     fn take(&mut self, mut used: BTreeMap<WorkloadKey, Total>) {
         self.0.retain(|key, line| {
             let line = Arc::make_mut(line);
@@ -47,7 +47,7 @@ fn push(line: &mut WorkloadUsage, total: Option<Total>) {
     }
 }
 
-/// Those of this server.
+/// This server's shared [`WorkloadUsageHistory`].
 #[derive(Default)]
 pub(super) struct Kept(Mutex<Arc<Lines>>);
 
@@ -57,7 +57,7 @@ impl Kept {
     }
 }
 
-/// What the copies on this server's nodes use together, by workload.
+/// Sums the usage of the replicas on this server's nodes by workload.
 pub(super) fn here(shared: &Shared) -> BTreeMap<WorkloadKey, Total> {
     let copies = shared.usages.copies(shared.store.env.clock.monotonic());
     let state = shared.store.state();
@@ -73,12 +73,12 @@ fn add(parts: impl Iterator<Item = (WorkloadKey, Total)>) -> BTreeMap<WorkloadKe
     all
 }
 
-/// Adds up at each step, until the gateway stops.
+/// Records a sample at each step until the gateway stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         let elsewhere = relay::workloads(&shared, &shared.endpoint).await;
         let used = add(elsewhere.into_iter().chain([here(&shared)]).flatten());
-        // After a start agents need a moment; whoever looks then should not wait for a whole step.
+        // Agents need a moment after startup. Sample again soon, so that users do not wait a whole step for data.
         let pause = if used.is_empty() { USAGE_EVERY } else { STEP };
         Arc::make_mut(&mut shared.lines.0.lock().unwrap_or_else(PoisonError::into_inner)).take(used);
         tokio::select! {
@@ -101,7 +101,7 @@ mod tests {
         let key = |workload: &str| WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) };
         let total = |cpu| Total { cpu, memory: cpu * 2 };
         let mut lines = Lines::default();
-        // Two of its copies, on nodes of different servers.
+        // Two replicas of `web`, on nodes of different servers.
         lines.take(add([(key("web"), total(100)), (key("db"), total(5)), (key("web"), total(50))].into_iter()));
         lines.take(BTreeMap::from([(key("db"), total(6))]));
         lines.take(BTreeMap::from([(key("db"), total(7)), (key("web"), total(30))]));

@@ -1,21 +1,22 @@
-//! The gateway: where agents connect, and other servers.
+//! The gateway: the endpoint to which agents and other servers connect.
 //!
-//! One QUIC endpoint serves three protocols, told apart by ALPN: agents with a certificate, joiners with a
-//! token, and servers, which are passed on to [`crate::peers`]. Before a peer has shown who it is it may hold one of a bounded number of places and nothing else.
+//! One QUIC endpoint serves several protocols, selected by ALPN: agents with a certificate, joining hosts with a token,
+//! and servers, which are passed on to [`crate::peers`]. Until a peer has authenticated, it holds one of a bounded
+//! number of admission permits and no other resources.
 //!
 //! ```text
-//! incoming -> Admission (places in all and per address, Retry when busy) -> handshake
+//! incoming -> Admission (global and per-address permits, QUIC Retry when busy) -> TLS handshake
 //!    ALPN join  -> join::serve     token -> AdmitNode -> certificate
-//!    ALPN agent -> session::serve  greeting: certificate checked against state -> NodeUp -> Welcome
-//!                     pushes Desired   (woken by desired::Hub)
-//!                     takes Reports    -> reports::Reports -> Command::Report
-//!                     takes Usage      -> usage::Usages -> totals::Totals, lines::Lines
-//!                     Ping / Pong      -> Heard            -> leases -> the leader -> Command::NodeDown
+//!    ALPN agent -> session::serve  handshake: certificate checked against the state -> NodeUp -> Welcome
+//!                     sends Desired     (woken by desired::run)
+//!                     receives Reports  -> reports::ReportQueue -> Command::Report
+//!                     receives Usage    -> usage::UsageCache -> cluster_usage, workload_usage
+//!                     Ping / Pong       -> LastHeard -> leases -> the leader -> Command::NodeDown
 //!    ALPN raft  -> PeerServe::serve
-//!    ALPN relay -> relay::serve   another server's request to an agent that is connected here
+//!    ALPN relay -> relay::serve    another server's request to an agent that is connected here
 //! ```
-//! Every server holds sessions, as long as it hears a leader. What an agent says is believed about the node in its
-//! certificate and about nothing else.
+//! Every server accepts sessions as long as it is in contact with a leader. An agent is trusted only about the node
+//! named in its certificate.
 
 mod admission;
 mod artifacts;
@@ -67,28 +68,27 @@ use sessions::Sessions;
 
 pub use leases::LeaseReports;
 
-/// How often an agent is asked whether it is there.
+/// Interval between pings to an agent.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
-/// A node not heard for so long is down.
+/// A node that has been silent for this long is down.
 pub const LEASE: Duration = Duration::from_secs(5);
-/// After a start of the whole cluster nodes get this long to come back before silence counts.
+/// After the whole cluster starts, nodes have this long to reconnect before they are declared down.
 pub const GRACE: Duration = Duration::from_secs(10);
-/// Longest wait at the end for sessions to close.
+/// How long shutdown waits for sessions to close.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where the gateway listens and what join tokens say of it.
+/// The gateway's listen address and the settings for joining hosts.
 #[derive(Debug, Clone)]
 pub struct GatewayConfig {
-    /// UDP.
+    /// The UDP address to listen on.
     pub listen: SocketAddr,
-    /// `host:port` of this cluster's servers for join tokens, the preferred one first. Empty: the
-    /// address listened on.
+    /// The `host:port` addresses to put in join tokens, preferred one first. If empty, the listen address is used.
     pub advertise: Vec<String>,
-    /// The administrator's token, which a joining server is handed.
+    /// The admin token, which is given to joining servers.
     pub admin: AdminToken,
 }
 
-/// Why the gateway cannot start.
+/// Error from starting the gateway.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     #[error("failed to listen on UDP {address}")]
@@ -103,7 +103,7 @@ pub enum GatewayError {
     Advertise(String),
 }
 
-/// What the parts of the gateway share.
+/// State shared by the gateway's tasks.
 struct Shared {
     store: Store,
     endpoint: Endpoint,
@@ -113,21 +113,21 @@ struct Shared {
     admission: Arc<Admission>,
     sessions: Arc<Sessions>,
     reports: reports::Reports,
-    /// Who serves other servers; without it they find no common protocol.
+    /// Serves connections from other servers. If unset, their ALPN negotiation fails.
     peers: Option<Arc<dyn PeerServe>>,
     leases: Arc<Leases>,
     usages: usage::Usages,
     totals: totals::Kept,
     lines: lines::Kept,
     relays: relay::Relays,
-    /// What agents are given; set at the server's start.
+    /// The artifacts served to agents; set at server startup.
     artifacts: OnceLock<Arc<Artifacts>>,
     breakers: Arc<Breakers>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
-/// The server's side of all agents.
+/// The server side of all agent connections.
 pub struct Gateway {
     shared: Arc<Shared>,
     endpoint: Endpoint,
@@ -135,12 +135,12 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Takes the UDP port. Nothing is served before [`Gateway::run`].
+    /// Binds the UDP port. Nothing is served until [`Gateway::run`].
     pub fn bind(store: Store, identity: Arc<Identity>, config: GatewayConfig) -> Result<Arc<Self>, GatewayError> {
         Self::bind_with_peers(store, identity, config, None)
     }
 
-    /// The same, also for other servers, whose connections go to `peers`.
+    /// Like [`Gateway::bind`], but also accepts other servers and passes their connections to `peers`.
     pub fn bind_with_peers(
         store: Store,
         identity: Arc<Identity>,
@@ -188,37 +188,39 @@ impl Gateway {
         self.local
     }
 
-    /// Around what is asked of agents; others guard what they ask with them too.
+    /// The circuit breakers for requests to agents. Other components share them for their own requests.
     pub fn breakers(&self) -> Arc<Breakers> {
         self.shared.breakers.clone()
     }
 
-    /// Sets the way to the leader; without one this server is taken to be alone. The first call counts.
+    /// Sets the transport to the leader. Without one, this server is assumed to be the only one. Only the first call
+    /// has an effect.
     pub fn set_peers(&self, peers: Arc<dyn LeaseReports>) {
         self.shared.leases.set_peers(peers);
     }
 
-    /// Sets what agents fetch; without it they are given nothing. The first call counts.
+    /// Sets the artifact store; without it, agents are served no artifacts. Only the first call has an effect.
     pub fn set_artifacts(&self, artifacts: Arc<Artifacts>) {
         let _ = self.shared.artifacts.set(artifacts);
     }
 
-    /// What answers other servers' lease reports, for [`RaftNode::set_handler`](crate::raft::RaftNode::set_handler).
+    /// Returns the handler of other servers' lease reports, for
+    /// [`RaftNode::set_handler`](crate::raft::RaftNode::set_handler).
     pub fn lease_handler(&self) -> Arc<dyn PeerHandler> {
         self.shared.leases.handler()
     }
 
-    /// The server that holds a node's session, if it is not this one. Known to the leader only.
+    /// Returns the other server that holds a node's session, if any. Only the leader knows this.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
         self.shared.leases.holder(node)
     }
 
-    /// Nodes with a session here.
+    /// Returns the nodes that have a session on this server.
     pub fn connected(&self) -> Vec<NodeId> {
         self.shared.sessions.connected()
     }
 
-    /// How long ago this server last heard of a node.
+    /// Returns how long ago this server last heard from a node.
     pub fn last_heard(&self, node: NodeId) -> Option<Span> {
         let at = self.shared.sessions.last_heard(node)?;
         Some(self.shared.store.env.clock.monotonic().saturating_sub(at).into())
@@ -231,7 +233,7 @@ impl Gateway {
         self.keep("reports", reports::run);
         self.keep("totals", totals::run);
         self.keep("lines", lines::run);
-        // From before the first session, so that those of the first moments count as heard.
+        // Start serving before the first session, so that the earliest sessions count towards leases.
         shared.leases.serving_since(shared.store.env.clock.monotonic(), &shared.store.status());
         self.keep("leases", |shared| leases::watch(shared.leases.clone()));
         self.keep("lease reports", |shared| leases::report(shared.leases.clone()));
@@ -251,23 +253,23 @@ impl Gateway {
         if tokio::time::timeout(CLOSE_PATIENCE, shared.tasks.wait()).await.is_err() {
             tracing::warn!(tasks = shared.tasks.len(), "some sessions did not end in time");
         }
-        // Lets the farewells leave; connections linger for a moment to answer late packets.
+        // Lets the close frames go out; connections linger briefly to answer late packets.
         let _ = tokio::time::timeout(Duration::from_millis(200), self.endpoint.wait_idle()).await;
     }
 
-    /// Runs a loop for as long as agents are served.
+    /// Runs a background loop, restarting it if necessary, until the gateway stops.
     fn keep<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl Fn(Arc<Shared>) -> F + Send + 'static) {
         let (shared, with) = (self.shared.clone(), self.shared.clone());
         let begin = move || run(with.clone());
         self.shared.tasks.spawn(async move { keep_up(name, &*shared.store.env.clock, &shared.stop, begin).await });
     }
 
-    /// Gives an incoming connection a place, a retry or a refusal; never waits.
+    /// Accepts, retries or refuses an incoming connection without blocking.
     fn admit(&self, incoming: Incoming) {
         let shared = &self.shared;
         let address = incoming.remote_address();
         if shared.admission.busy() && !incoming.remote_address_validated() && incoming.may_retry() {
-            // Whoever does not own the address never sees the answer, and we keep nothing.
+            // A sender with a spoofed address never sees the Retry packet, and no state is kept for it.
             let _ = incoming.retry(); // `may_retry` was true
             return;
         }
@@ -293,12 +295,12 @@ impl Gateway {
     }
 }
 
-/// One connection from its handshake to its end.
+/// Serves one connection from its handshake until it closes.
 async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: SocketAddr, place: Place) {
     let connection: Connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
-            // Also where certificates of other clusters and long expired ones end up.
+            // This includes certificates from other clusters and long-expired ones.
             tracing::warn!(%address, reason = %transport::explain(&error), "connection refused in the handshake");
             return;
         }
@@ -312,19 +314,19 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
         (Some(protocol), _) if protocol == ALPN_AGENT => session::serve(&shared, connection, place).await,
         (Some(protocol), _) if protocol == ALPN_JOIN => join::serve(&shared, connection, place).await,
         (Some(protocol), Some(peers)) if protocol == ALPN_RAFT => {
-            drop(place); // who is no member is sent away before the first byte is read
+            drop(place); // non-members are refused before the first byte is read
             peers.serve(connection).await;
         }
         (Some(protocol), Some(peers)) if protocol == ALPN_RELAY => {
             drop(place);
             relay::serve(&shared, &**peers, connection).await;
         }
-        // rustls refuses a handshake without a common ALPN; this is for the day that changes.
+        // rustls rejects a handshake without a common ALPN; this arm guards against that changing.
         _ => connection.close(VarInt::from_u32(close::PROTOCOL), b"no common protocol"),
     }
 }
 
-/// Logs an end that is the other side's or the network's doing.
+/// Logs a disconnect caused by the agent or the network.
 fn log_end(address: SocketAddr, node: NodeId, error: &transport::FrameError) {
     match error.connection() {
         Some(lost) => tracing::info!(%node, %address, reason = %transport::explain(lost), "agent disconnected"),

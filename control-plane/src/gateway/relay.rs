@@ -1,13 +1,14 @@
-//! Requests to agents that are connected to another server.
+//! Relays requests to agents that are connected to another server.
 //!
 //! ```text
-//! asking server                        server with the session           agent
-//!    | -- node's id, 16 bytes, request --> | -- request ------------------> |
-//!    | <- HERE, answer ------------------- | <- answer -------------------- |
+//! requesting server                     server with the session           agent
+//!    | -- node id (16 bytes), request ---> | -- request ------------------> |
+//!    | <- HERE, response ----------------- | <- response ------------------ |
 //! ```
-//! What follows the id and the first byte is passed on as it is, so a new kind of request needs nothing here. Only the
-//! leader knows which server holds a session, and it may be wrong for a moment; so all are asked at once, and those
-//! without the session say ELSEWHERE. Connections are apart from those of Raft, which no log may hold up.
+//! Everything after the id and the first response byte is forwarded unchanged, so new request types need no changes
+//! here. Only the leader knows which server holds a session, and it may be briefly wrong. All servers are therefore
+//! queried concurrently, and those without the session reply ELSEWHERE. Relays use separate connections from Raft, so
+//! that log streams cannot delay consensus.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,27 +30,28 @@ use super::{Shared, lines, usage};
 use crate::agent_calls::{AgentCallError, NodeUsage};
 use crate::peers::{self, PeerServe};
 
-/// Longest wait for a connection to another server.
+/// Timeout for connecting to another server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most bytes passed on at once.
+/// Maximum number of bytes forwarded at a time.
 const STEP: usize = 64 << 10;
-/// First byte of an answer: the agent's own follows.
+/// First byte of a response: the agent's response follows.
 const HERE: u8 = 1;
-/// And the only one: no session of that node.
+/// Only byte of a response: this server has no session with the node.
 const ELSEWHERE: u8 = 0;
 
-/// Asked for in place of a node: what all nodes of the server use. No node has such an id. With the second, somebody watches.
+/// Reserved node id that requests the usage of all the server's nodes. `USAGES_WATCHED` also signals that a user is
+/// watching.
 const USAGES: NodeId = NodeId(uuid::Uuid::nil());
 const USAGES_WATCHED: NodeId = NodeId(uuid::Uuid::max());
-/// And the sum of what they use, or of what each workload uses there.
+/// Reserved node ids that request the summed usage of the server's nodes, overall and by workload.
 const TOTAL: NodeId = NodeId(uuid::Uuid::from_u128(1));
 const WORKLOADS: NodeId = NodeId(uuid::Uuid::from_u128(2));
-/// Longest wait for it: a person, or a scrape, waits too.
+/// Timeout for usage requests. It is short because a user or a scrape is waiting.
 const USAGES_TIMEOUT: Duration = Duration::from_secs(2);
-/// And its most bytes: those of a hundred thousand copies.
+/// Maximum size of a usage response, enough for 100,000 replicas.
 const USAGES_MAX: usize = 64 << 20;
 
-/// Connections to other servers, by their number.
+/// Relay connections to other servers, by server id.
 #[derive(Default)]
 pub struct Relays(Mutex<BTreeMap<u64, Connection>>);
 
@@ -59,7 +61,7 @@ impl Relays {
     }
 }
 
-/// A stream to the agent of `node` through whichever server it is connected to.
+/// Opens a stream to the agent of `node` through the server that it is connected to.
 pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
@@ -74,7 +76,7 @@ pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<
     Err(AgentCallError::NotConnected)
 }
 
-/// The stream through `server`; none if it has no session of the node.
+/// Opens a stream through `server`. Returns `None` if that server has no session with the node.
 async fn through(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeId) -> Result<Option<(SendStream, RecvStream)>, String> {
     let connection = connection(shared, endpoint, server).await?;
     let ask = async {
@@ -87,23 +89,23 @@ async fn through(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeId
     ask.await
 }
 
-/// What the nodes of all other servers use, as far as they answer in time.
+/// Returns the usage of the nodes of every other server that responds in time.
 pub async fn usages(shared: &Shared, endpoint: &Endpoint, watch: bool) -> Vec<(NodeId, NodeUsage)> {
     let ask = if watch { USAGES_WATCHED } else { USAGES };
     ask_all(shared, endpoint, ask, usage::hear).await.into_iter().flatten().collect()
 }
 
-/// For each other server that answers in time, what its nodes use together. One of an older version does not.
+/// Returns the summed node usage of each other server that responds in time. Older servers do not support the request.
 pub async fn totals(shared: &Shared, endpoint: &Endpoint) -> Vec<Total> {
     ask_all(shared, endpoint, TOTAL, |bytes, _| codec::from_msgpack(bytes)).await
 }
 
-/// The same of each workload.
+/// Like [`totals`], but by workload.
 pub async fn workloads(shared: &Shared, endpoint: &Endpoint) -> Vec<BTreeMap<WorkloadKey, Total>> {
     ask_all(shared, endpoint, WORKLOADS, |bytes, _| codec::from_msgpack(bytes)).await
 }
 
-/// `read` is also given our monotonic clock as the answer came.
+/// Queries all other servers. `read` decodes a response and also receives its arrival time on the monotonic clock.
 async fn ask_all<T>(shared: &Shared, endpoint: &Endpoint, ask: NodeId, read: fn(&[u8], Duration) -> Result<T, DecodeError>) -> Vec<T> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
@@ -149,16 +151,16 @@ async fn connection(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result
     let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("server {server} does not answer"))??;
     let mut held = shared.relays.held();
     held.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
-    // Two that dialled at once each keep theirs; the one not held ends when it falls silent.
+    // If two tasks dial at once, each uses its own connection. The one that is not stored closes when idle.
     held.insert(server, connection.clone());
     Ok(connection)
 }
 
-/// Serves the requests of another server to its end.
+/// Serves another server's relay requests until the connection closes.
 pub async fn serve(shared: &Arc<Shared>, peers: &dyn PeerServe, connection: Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(RELAY_STREAMS));
     loop {
-        // Asked each time: a server that was removed gets nothing more.
+        // Check before every stream, so that a removed server is cut off.
         if let Err(reason) = peers.identify(&connection) {
             return peers::refuse(&connection, &reason);
         }
@@ -192,7 +194,7 @@ async fn pass_on(shared: &Shared, mut send: SendStream, mut receive: RecvStream)
             usage::tell(shared.usages.all(), now)
         };
         if send.write_all(&[HERE]).await.is_ok() && send.write_all(&told).await.is_ok() {
-            let _ = send.finish(); // who asked has left
+            let _ = send.finish(); // fails only if the requester has gone
             let _ = send.stopped().await;
         }
         return;
@@ -210,7 +212,7 @@ async fn pass_on(shared: &Shared, mut send: SendStream, mut receive: RecvStream)
     }
 }
 
-/// Passes on what comes until its end, and in the other direction that nobody wants it any more.
+/// Forwards a stream until it ends, and propagates a stop from the receiver back to the sender.
 pub(super) async fn copy(mut from: RecvStream, mut to: SendStream) {
     let unwanted = to.stopped();
     tokio::pin!(unwanted);
@@ -218,7 +220,7 @@ pub(super) async fn copy(mut from: RecvStream, mut to: SendStream) {
         let step = tokio::select! {
             step = from.read_chunk(STEP, true) => step,
             _ = &mut unwanted => {
-                let _ = from.stop(VarInt::from_u32(close::DONE)); // ended meanwhile
+                let _ = from.stop(VarInt::from_u32(close::DONE)); // the stream may have ended already
                 return;
             }
         };
@@ -230,10 +232,10 @@ pub(super) async fn copy(mut from: RecvStream, mut to: SendStream) {
                 }
             }
             Ok(None) => {
-                let _ = to.finish(); // fails only if it is finished
+                let _ = to.finish(); // fails only if already finished
                 return;
             }
-            // The reader must see a break, not an end.
+            // Reset the stream, so that the reader does not mistake the error for a clean end.
             Err(_) => {
                 let _ = to.reset(VarInt::from_u32(close::GOING_AWAY));
                 return;

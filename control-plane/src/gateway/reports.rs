@@ -1,11 +1,11 @@
-//! Takes what agents report into the replicated state.
+//! Commits agents' status reports to the replicated state.
 //!
-//! Reports of all agents are gathered while the commands of the round before are in flight, and go
-//! out together: under load one round carries many, at rest a report waits for nothing. All of a
-//! round is proposed at once, so that consensus can commit it in one write.
+//! Reports from all agents accumulate while the previous round's commands are in flight, and are then proposed
+//! together, so that consensus can commit them in one write. Under load a round carries many reports; when idle, a
+//! report is proposed immediately.
 //!
-//! What is gathered is bounded by what the state knows: a status of an allocation that is not this
-//! node's, or not newer than the one on record, is dropped here.
+//! The state bounds the queue: a status is dropped if its allocation does not belong to the reporting node, or if it is
+//! not newer than the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,11 +20,11 @@ use tokio::sync::Notify;
 
 use super::Shared;
 
-/// Statuses in one command: a failure carries up to 10 KiB of output.
+/// Maximum number of statuses per command. A failure carries up to 10 KiB of output.
 const STATUSES_PER_COMMAND: usize = 128;
-/// Commands in flight at once.
+/// Maximum number of commands in flight.
 const COMMANDS_IN_FLIGHT: usize = 256;
-/// Entries of `unenforced` kept.
+/// Maximum number of `unenforced` entries kept.
 const UNENFORCED_MAX: usize = 32;
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ struct Pending {
 }
 
 impl Pending {
-    /// Adds a status, unless a newer one waits.
+    /// Adds a status unless a newer one is already queued.
     fn add(&mut self, status: AllocStatus) {
         match self.statuses.get(&status.id) {
             Some(waiting) if waiting.seq >= status.seq => {}
@@ -47,7 +47,7 @@ impl Pending {
     }
 }
 
-/// What waits to be proposed, by node.
+/// Reports waiting to be proposed, by node.
 #[derive(Default)]
 pub struct Reports {
     pending: Mutex<BTreeMap<NodeId, Pending>>,
@@ -60,7 +60,7 @@ impl Reports {
         self.pending.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Takes a report of `node`. `state` tells what concerns it and is news.
+    /// Queues the parts of a report that belong to `node` and are newer than `state`.
     pub fn submit(&self, node: NodeId, report: Report, state: &State) {
         let Report { generation: _, statuses, gone } = report;
         let mut news = Vec::new();
@@ -79,7 +79,7 @@ impl Reports {
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
                 Some(_) => news.push(bounded(status)),
                 None if state.is_at_rest() => news.push(bounded(status)),
-                None => {} // forgotten meanwhile
+                None => {} // the allocation was removed meanwhile
             }
         }
         let mut ended = Vec::new();
@@ -115,7 +115,7 @@ impl Reports {
     }
 }
 
-/// Cuts what a status carries to the bounds of the protocol; a status is never lost for its length.
+/// Truncates a status to the protocol's limits, so that no status is dropped for its length.
 fn bounded(mut status: AllocStatus) -> AllocStatus {
     status.last_lines.truncate(LAST_LINES_MAX);
     status.unenforced.truncate(UNENFORCED_MAX);
@@ -126,7 +126,7 @@ fn bounded(mut status: AllocStatus) -> AllocStatus {
 }
 
 pub async fn run(shared: Arc<Shared>) {
-    // What a run before this one had taken and not committed, agents tell anew in new sessions.
+    // After a restart of this loop, uncommitted reports are lost. Closing the sessions makes agents resend them.
     if shared.reports.has_begun.swap(true, Ordering::Relaxed) {
         shared.sessions.close_all();
     }
@@ -149,7 +149,7 @@ pub async fn run(shared: Arc<Shared>) {
                     }
                     Ok(_) => true,
                     Err(error) => {
-                        // Without its session the agent reports everything anew in the next one.
+                        // If the session has ended, the agent resends everything in its next one.
                         if shared.sessions.get(node).is_some() {
                             tracing::debug!(%node, %error, "report not committed; trying again");
                             shared.reports.put_back(node, statuses, gone);
@@ -180,7 +180,7 @@ pub async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Parts of at most [`STATUSES_PER_COMMAND`].
+/// Splits the pending reports into batches of at most [`STATUSES_PER_COMMAND`].
 fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocId>)> {
     let mut statuses = pending.statuses.into_values().peekable();
     let mut gone = pending.gone.into_iter().peekable();
@@ -189,7 +189,7 @@ fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocI
             return None;
         }
         let part: Vec<_> = statuses.by_ref().take(STATUSES_PER_COMMAND).collect();
-        // Last words before the end: an allocation goes with or after its last status.
+        // An allocation's removal must be sent with or after its last status.
         let ended: Vec<_> = if statuses.peek().is_none() { gone.by_ref().take(STATUSES_PER_COMMAND).collect() } else { Vec::new() };
         Some((part, ended))
     })

@@ -1,12 +1,12 @@
-//! Lets an agent into a repository that another node keeps, for as long as it has something to do there.
+//! Proxies an agent to a backup repository on another node, for as long as it has a run that needs the repository.
 //!
 //! ```text
-//! agent with the data          server                       agent that keeps the repository
-//!    | -- RepositoryOpen -----> | may it? -- RepositoryServe --> |
-//!    | <----------------------- | <------- RepositoryReady ----- |
-//!    | <=======================> passed on as it is <==========> |
+//! agent with the data          server                          agent that hosts the repository
+//!    | -- RepositoryOpen -----> | authorize -- RepositoryServe --> |
+//!    | <----------------------- | <--------- RepositoryReady ----- |
+//!    | <=======================> forwarded unchanged <===========> |
 //! ```
-//! The streams' flow control holds up whoever is too fast; nothing is kept here.
+//! Stream flow control provides backpressure; the server buffers nothing.
 
 use optimus_common::NodeId;
 use optimus_common::protocol::{Refused, RepositoryOpen, RepositoryServe};
@@ -17,26 +17,26 @@ use quinn::{RecvStream, SendStream};
 
 use super::{Shared, calls, relay};
 
-/// Serves the request of `asker` to its end.
+/// Serves a request from node `requester` until the stream ends.
 pub(super) async fn open(shared: &Shared, asker: NodeId, request: RepositoryOpen, reader: FrameReader, mut writer: FrameWriter) {
     let (to_keeper, from_keeper) = match way(shared, asker, &request).await {
         Ok(way) => way,
         Err(refused) => {
             tracing::info!(node = %asker, workload = %request.workload, why = refused.message, "an agent was not let into a repository");
-            let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the asker may have left
+            let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the requester may have disconnected
             return;
         }
     };
     tokio::join!(relay::copy(reader.into_stream(), to_keeper), relay::copy(from_keeper, writer.into_stream()));
 }
 
-/// Who may not go there is told so, and does not ask again.
+/// Authorizes the request and opens a stream to the repository's host. A forbidden agent is told so and does not retry.
 async fn way(shared: &Shared, asker: NodeId, request: &RepositoryOpen) -> Result<(SendStream, RecvStream), Refused> {
     let RepositoryOpen { workload, run, to } = request;
     let not_now = |message: String| Refused { code: code::NOT_FOUND.code.into(), message };
     let mut keeper = reachable(&shared.store.state(), workload, *run, asker, to);
     if keeper.is_err() {
-        // The leader may have begun the run before we heard of it.
+        // The leader may have started the run before this server applied it.
         let state = shared.store.read().await.map_err(|error| not_now(error.to_string()))?;
         keeper = reachable(&state, workload, *run, asker, to);
     }

@@ -1,4 +1,4 @@
-//! Tells an agent where the copies of other workloads are that the files of its own copies name, and of no others.
+//! Service discovery: sends an agent the endpoints of only those workloads that its replicas' config files refer to.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,21 @@ use optimus_common::{NodeId, WorkloadKey};
 use optimus_core::reconciler::desired_allocs;
 use optimus_core::state::State;
 
-/// Most copies told of one workload; the first by name.
+/// Maximum number of replicas sent per workload, in name order.
 const COPIES_MAX: usize = 1000;
 
-/// What one session has told.
+/// The discovery data that one session has sent.
 #[derive(Default)]
 pub struct Told {
-    /// The workloads that copies of the node name.
+    /// The workloads that the node's replicas refer to.
     named: BTreeSet<WorkloadKey>,
-    /// The generation of the endpoints of each, as last told.
+    /// The endpoint generation last sent for each workload.
     generations: Vec<Option<u64>>,
 }
 
 impl Told {
-    /// Looks again which workloads are named. Costs what the node's desired set does: done when that has changed.
+    /// Recomputes the referenced workloads. The cost is proportional to the node's desired set, so call this only when
+    /// that changes.
     pub fn look(&mut self, state: &State, node: NodeId) {
         let releases: BTreeSet<_> = desired_allocs(state, node).map(|alloc| (&alloc.key, alloc.release)).collect();
         let releases = releases.into_iter().filter_map(|(key, release)| state.release(key, release));
@@ -36,7 +37,7 @@ impl Told {
         }
     }
 
-    /// What is to be told now. Unset: what was told last still holds.
+    /// Returns the update to send, or `None` if nothing has changed.
     pub fn due(&mut self, state: &State) -> Option<Services> {
         let now: Vec<Option<u64>> = self.named.iter().map(|key| state.routes.get(key).copied()).collect();
         if now == self.generations {
@@ -50,7 +51,7 @@ impl Told {
 fn service(state: &State, key: &WorkloadKey) -> Service {
     let mut copies = optimus_core::endpoints::set(state, key).map(|set| set.endpoints).unwrap_or_default();
     copies.sort_by(|a, b| (&a.name, a.alloc).cmp(&(&b.name, b.alloc)));
-    // A canary without its share of the traffic gets none this way either.
+    // A canary that gets no traffic is left out of discovery too.
     let serving = copies.into_iter().filter(|copy| copy.weight > 0).take(COPIES_MAX);
     let shown = |Endpoint { alloc, name, release: _, address, ports, weight: _ }: Endpoint| {
         let first = state.allocs.get(&alloc).and_then(|row| row.ports.first()).map(|(_, port)| *port)?;

@@ -1,8 +1,8 @@
-//! One agent's session, to its end.
+//! One agent's session.
 //!
-//! Three loops run side by side and the first to end ends the session: one reads (reports, pongs,
-//! renewals), one writes (desired sets, pings, answers), one renews. So a slow commit never stops
-//! the heartbeat.
+//! Several loops run concurrently, and the first to finish ends the session. The main ones read (reports, pongs,
+//! renewal requests), write (desired sets, pings, responses) and renew certificates. A slow commit therefore never
+//! blocks the heartbeat.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,18 +32,18 @@ use super::vouching::Voucher;
 use super::{HEARTBEAT, LEASE, Shared, artifacts, log_end, servers, services, usage};
 use crate::identity::SecretBox as _;
 
-/// Longest frame of an agent: a report. Agents cut theirs at 1 MiB.
+/// Maximum frame size from an agent. Reports are the largest frames, and agents split them at 1 MiB.
 const REPORT_MAX: usize = 2 << 20;
-/// Heartbeats between two looks at the desired set that nothing asked for.
+/// Number of heartbeats between periodic checks of the desired set.
 const LOOK_EVERY: u64 = 30;
-/// Bytes a second of desired sets to one node, beyond the first: older agents are sent each whole, and while copies are placed by
-/// the thousand, a node with a hundred would be sent them a hundred times.
+/// Rate limit for desired sets to one node after the first, in bytes per second. Older agents receive the whole set
+/// each time, so while thousands of replicas are placed, a node with a hundred would receive its set a hundred times.
 const PUSH_RATE: f64 = 1e6;
 
-/// Serves one agent.
+/// Serves one agent connection.
 pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, place: Place) {
     let address = connection.remote_address();
-    // Before the first byte: who is it?
+    // Authenticate before reading the first byte.
     let peer = match identify(shared, &connection) {
         Ok(peer) => peer,
         Err(no) => {
@@ -70,11 +70,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, place: P
         }
     };
     let outcome = match first {
-        // Also with a certificate that holds: the agent's clock may run ahead of ours.
+        // Allowed even with a valid certificate, because the agent's clock may be ahead of this server's.
         Message::RenewRequest(request) => match renew(shared, &peer, &request).await {
             Ok((answer, _)) => {
                 tracing::info!(%node, %address, because = peer.only_renew, "an agent renewed its certificate before it greeted");
-                let _ = writer.send(answer).await; // a lost answer is asked for again
+                let _ = writer.send(answer).await; // the agent retries if the response is lost
                 let _ = writer.finish();
                 let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, writer.stopped()).await;
                 return connection.close(VarInt::from_u32(close::DONE), b"renewed");
@@ -93,7 +93,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, place: P
     let (welcome, generation, facts) = match outcome {
         Ok(welcome) => welcome,
         Err(no) => {
-            // No leader is a matter of moments; the rest needs a person.
+            // A missing leader is transient; the other refusals need an operator.
             if no.code.code == code::NO_LEADER.code {
                 tracing::debug!(%node, %address, reason = no.message, "agent sent on");
             } else {
@@ -102,7 +102,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, place: P
             return transport::refuse(&connection, Some(&mut writer), no.refused()).await;
         }
     };
-    drop(place); // it has proved itself
+    drop(place); // the agent is authenticated
     let now = shared.store.env.clock.monotonic();
     let session = shared.sessions.enter(node, connection.clone(), now);
     shared.leases.entered(node, now);
@@ -126,23 +126,24 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, place: P
     shared.leases.left();
 }
 
-/// A welcomed session.
+/// A session that has completed the handshake.
 struct Running<'a> {
     shared: &'a Arc<Shared>,
     peer: &'a Peer,
     session: &'a Session,
-    /// Of the protocol.
+    /// The negotiated protocol version.
     version: u16,
-    /// Of the newest certificate issued in this session, in milliseconds.
+    /// Expiry of the newest certificate issued in this session, in milliseconds.
     expires_at: AtomicU64,
     known: Known,
-    /// On the monotonic clock. Another host may have been this node until a moment ago, and its exclusive copies live on for a while.
+    /// No leases are granted before this monotonic time. Another host may have had this node's identity until recently,
+    /// and its exclusive replicas keep running for a while.
     leases_from: Duration,
 }
 
 impl Running<'_> {
     async fn run(&self, reader: FrameReader, writer: FrameWriter, generation: u64, facts: Facts) {
-        // One renewal waits while one runs; a node needs one a day.
+        // One renewal can queue while another runs. A node needs one per day.
         let (ask, asked) = mpsc::channel(1);
         let (answer, answers) = mpsc::channel(1);
         let (grant, grants) = watch::channel(None);
@@ -177,7 +178,7 @@ impl Running<'_> {
                 log_end(address, self.peer.node, &error);
             },
         }
-        self.session.connection.close(VarInt::from_u32(close::DONE), b""); // a no-op where a reason was given
+        self.session.connection.close(VarInt::from_u32(close::DONE), b""); // no-op if already closed with a reason
     }
 
     fn touch(&self) {
@@ -199,7 +200,7 @@ impl Running<'_> {
                 Message::ClockPong(pong) => self.known.answered(&pong, &*self.shared.store.env.clock),
                 Message::Trusting(trusting) => self.known.told(trusting),
                 Message::LeaseAsk(LeaseAsk { at }) => {
-                    // Of a node that counts as down, copies may have started elsewhere; it is brought up first.
+                    // Replicas of a down node may have been started elsewhere, so the node must be marked up first.
                     let up = self.shared.store.state().nodes.get(&self.peer.node).is_some_and(|node| node.up);
                     let is_alone = self.shared.store.env.clock.monotonic() >= self.leases_from;
                     if up && is_alone && open_to_agents(self.shared).is_ok() {
@@ -236,8 +237,9 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Tells the state the node's facts when they have changed, and what was left out of them once every server can read
-    /// it: a cluster that has just been made begins with the lowest version, and its agents are quick. Ends with the session.
+    /// Commits the node's facts when they change. Fields that the cluster version did not allow are committed once
+    /// every server supports them: a new cluster starts at the lowest version, and its agents connect quickly. Runs
+    /// until the session ends.
     async fn tell_facts(&self, facts: Facts, mut newest: watch::Receiver<Option<NodeFacts>>) {
         let Facts { mut said, told_at, is_another_boot: _ } = facts;
         let mut told = said.clone().at_version(told_at);
@@ -271,7 +273,7 @@ impl Running<'_> {
         std::future::pending().await
     }
 
-    /// Serves renewals; ends never, or with the session.
+    /// Serves certificate renewals until the session ends.
     async fn renew_all(&self, mut asked: mpsc::Receiver<RenewRequest>, answers: mpsc::Sender<RenewAnswer>) {
         while let Some(request) = asked.recv().await {
             match renew(self.shared, self.peer, &request).await {
@@ -285,7 +287,7 @@ impl Running<'_> {
                 Err(no) => tracing::warn!(node = %self.peer.node, code = no.code.code, reason = no.message, "certificate not renewed"),
             }
         }
-        std::future::pending().await // the reader has ended and says why
+        std::future::pending().await // the reader has ended and reports the cause
     }
 
     async fn write(
@@ -301,11 +303,11 @@ impl Running<'_> {
         self.tell_servers(&mut writer, &mut servers).await?;
         self.tell_trust(&mut writer, &mut trusted).await?;
         self.push(&mut writer, generation, &mut sent).await?;
-        // Whether the node's exclusive copies may run by what we say.
+        // Whether this session may grant leases for the node's exclusive replicas.
         let mut leases = false;
         let mut n = 0u64;
         let mut next_ping = clock.monotonic();
-        // The set may have changed, and it is not yet time for the next one.
+        // The desired set may have changed, but the rate limit delays the next push.
         let mut asked = false;
         loop {
             let now = clock.monotonic();
@@ -321,7 +323,7 @@ impl Running<'_> {
                 Ok(()) = grants.changed() => {
                     let grant = *grants.borrow_and_update();
                     if !leases && self.is_up_for_sure().await {
-                        // What has moved elsewhere while the node was away is told before any lease.
+                        // Before any lease, tell the agent which replicas moved while it was away.
                         self.push(&mut writer, generation, &mut sent).await?;
                         leases = sent.set.is_some();
                     }
@@ -339,7 +341,7 @@ impl Running<'_> {
                     self.tell_pace(&mut writer, &mut pace).await?;
                     self.tell_trust(&mut writer, &mut trusted).await?;
                     self.tell_services(&mut writer, &mut sent).await?;
-                    // The first set waits for our state to reach the agent's generation.
+                    // The first set is delayed until this server's state reaches the agent's generation.
                     if sent.set.is_none() || n.is_multiple_of(LOOK_EVERY) {
                         self.push(&mut writer, generation, &mut sent).await?;
                     }
@@ -348,14 +350,15 @@ impl Running<'_> {
         }
     }
 
-    /// Not only in our own state, which may be behind: while a node was down, copies may have started elsewhere.
+    /// Checks with a linearizable read that the node is up. The local state may lag, and replicas may have started
+    /// elsewhere while the node was down.
     async fn is_up_for_sure(&self) -> bool {
         let read = tokio::time::timeout(HEARTBEAT, self.shared.store.read()).await;
         let state = read.ok().and_then(Result::ok);
         state.is_some_and(|state| state.nodes.get(&self.peer.node).is_some_and(|node| node.up))
     }
 
-    /// Sends the addresses of all servers if they are others than the ones sent last.
+    /// Sends the server addresses if they have changed.
     async fn tell_servers(&self, writer: &mut FrameWriter, sent: &mut Vec<String>) -> Result<(), End> {
         if self.version < VERSION_SERVERS {
             return Ok(());
@@ -368,7 +371,7 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Says how often to tell what is used, if that has changed.
+    /// Sends the usage reporting interval if it has changed.
     async fn tell_pace(&self, writer: &mut FrameWriter, told: &mut Span) -> Result<(), End> {
         let every = self.shared.usages.pace(self.shared.store.env.clock.monotonic());
         if self.version >= VERSION_USAGE && every != *told {
@@ -378,7 +381,7 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Sends the CAs to trust if they are others than the ones sent last.
+    /// Sends the trust bundle if it has changed.
     async fn tell_trust(&self, writer: &mut FrameWriter, sent: &mut Vec<Vec<u8>>) -> Result<(), End> {
         if self.version >= VERSION_TRUST
             && let Some(trust) = trust::due(self.shared, sent)
@@ -389,7 +392,7 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Says where the services are that the node's copies name, if that has changed.
+    /// Sends the endpoints of the services that the node's replicas refer to, if they have changed.
     async fn tell_services(&self, writer: &mut FrameWriter, sent: &mut Sent) -> Result<(), End> {
         if self.version < VERSION_ARTIFACTS {
             return Ok(());
@@ -401,16 +404,17 @@ impl Running<'_> {
         }
     }
 
-    /// Sends the desired set if it is another than the one sent last: what is another in it, if the agent has the rest.
+    /// Sends the desired set if it has changed, as a delta if the agent has the previous set.
     async fn push(&self, writer: &mut FrameWriter, generation: u64, sent: &mut Sent) -> Result<(), End> {
         let voucher = Voucher::of(self.shared, self.peer.node).await;
         let frame = {
             let state = self.shared.store.state();
             if state.is_at_rest() {
-                return Ok(()); // it keeps the set it has
+                return Ok(()); // the agent keeps its current set
             }
             if state.index < generation {
-                // It would be refused. We are behind; if this lasts, the cluster was restored from a backup.
+                // The agent would refuse an older set. This server is behind; if that persists, the cluster was
+                // restored from a backup.
                 tracing::debug!(node = %self.peer.node, held = generation, index = state.index, "the agent holds a newer desired set");
                 return Ok(());
             }
@@ -425,7 +429,7 @@ impl Running<'_> {
                 let opened = self.shared.identity.open(&state, key, version);
                 opened.inspect_err(|error| tracing::error!(secret = %key, error = %Chain(error), "a secret cannot be opened")).ok()
             };
-            // Without one, the node keeps the set it has; at the next change it is tried again.
+            // If a secret cannot be opened, the node keeps its current set. The next change retries.
             let Some(mut allocs) = desired_for(&state, news, &open) else { return Ok(()) };
             if let Some(voucher) = &voucher {
                 allocs.iter_mut().for_each(|alloc| voucher.vouch_for(alloc, self.peer.node));
@@ -438,13 +442,13 @@ impl Running<'_> {
             sent.services.look(&state, self.peer.node);
             message.encode()
         };
-        // Before the copies that need them.
+        // Send the endpoints before the replicas that need them.
         self.tell_services(writer, sent).await?;
         let pause = Duration::from_secs_f64(frame.len() as f64 / PUSH_RATE);
         sent.next_at = self.shared.store.env.clock.monotonic() + pause;
         match writer.send_encoded(&frame).await {
             Err(error @ FrameError::TooLong { .. }) => {
-                // Half a set would stop the other half: the node keeps the set it has.
+                // A partial set would stop the omitted replicas, so the node keeps its current set.
                 tracing::error!(node = %self.peer.node, error = %Chain(&error), "the desired set of a node is too large to be sent");
                 sent.is_held = false;
                 Ok(())
@@ -453,7 +457,7 @@ impl Running<'_> {
         }
     }
 
-    /// What may have changed since the session began. At each heartbeat, so revocation takes effect within one.
+    /// Checks that the session is still valid. Runs at each heartbeat, so a revocation takes effect within one.
     async fn check(&self) -> Result<(), End> {
         let env = &self.shared.store.env;
         let silent = env.clock.monotonic().saturating_sub(self.session.heard.at());
@@ -471,7 +475,7 @@ impl Running<'_> {
         let state = self.shared.store.state();
         let row = on_record(&state, self.peer).map_err(|no| End::No(close::REFUSED, no))?;
         if !row.up {
-            // Declared down just as it came back.
+            // The node was declared down just as it reconnected.
             let command = Command::NodeUp { node: row.id, facts: row.facts.clone() };
             match tokio::time::timeout(Duration::from_secs(1), self.shared.store.propose(command)).await {
                 Ok(Ok(_)) => {}
@@ -484,24 +488,24 @@ impl Running<'_> {
     }
 }
 
-/// The desired set sent last.
+/// The desired set that was last sent.
 #[derive(Default)]
 struct Sent {
-    /// Unset: there was none yet.
+    /// `None` until the first set is sent.
     set: Option<Told>,
-    /// What its tokens were made of.
+    /// Identifies the inputs of the set's workload identity tokens.
     vouched: Vec<u8>,
-    /// It was not too large for the agent to get it.
+    /// The agent received the set; false if it was too large to send.
     is_held: bool,
     services: services::Told,
-    /// The next one waits until then: a change right after another goes out with those that follow it.
+    /// Earliest time of the next push. Changes until then are coalesced.
     next_at: Duration,
 }
 
-/// Why the writing loop ended.
+/// The reason that the write loop ended.
 enum End {
     Stream(FrameError),
-    /// Closed by us with this code.
+    /// The server closes the connection with this code.
     No(u32, No),
 }
 

@@ -1,4 +1,4 @@
-//! Which node is connected, and when each was last heard.
+//! The registry of connected nodes and the times at which they were last heard.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 
 use super::leases::{Hearing, RECENT};
 
-/// The line to an agent, as far as leases need it: QUIC, or in the simulator nothing at all.
+/// The part of an agent connection that leases need. Implemented by QUIC connections and by the simulator's stub.
 pub trait Line: Clone + Send + Sync + 'static {
     fn hang_up(&self, code: u32, why: &str);
     fn is_closed(&self) -> bool;
-    /// For people.
+    /// The remote address, for logging.
     fn address(&self) -> SocketAddr;
 }
 
@@ -50,12 +50,12 @@ impl Heard {
 /// One connected node.
 #[derive(Clone)]
 pub struct Session<L = Connection> {
-    /// Tells an ended session from the one that took its place.
+    /// Distinguishes an ended session from its replacement.
     number: u64,
-    /// On the monotonic clock.
+    /// Start time on the monotonic clock.
     began: Duration,
     pub connection: L,
-    /// Wakes the session to look at the desired set.
+    /// Wakes the session to check the desired set.
     pub wake: Arc<Notify>,
     pub heard: Arc<Heard>,
 }
@@ -63,10 +63,11 @@ pub struct Session<L = Connection> {
 struct Inner<L> {
     next: u64,
     sessions: BTreeMap<NodeId, Session<L>>,
-    /// Outlives sessions; pruned to the nodes of the state.
+    /// Outlives sessions. Pruned to the nodes in the state.
     heard: BTreeMap<NodeId, Arc<Heard>>,
 }
 
+/// All agent sessions on this server.
 pub struct Sessions<L = Connection>(Mutex<Inner<L>>);
 
 impl<L> Default for Sessions<L> {
@@ -80,8 +81,8 @@ impl<L: Line> Sessions<L> {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Enters a proven session; the newest wins. Two hosts with one identity (a cloned disk) show up
-    /// as sessions that keep replacing each other, so an older one that is still heard is a warning.
+    /// Registers an authenticated session, replacing any older one. Two hosts with one identity (a cloned disk) keep
+    /// replacing each other's sessions, so replacing a live session logs a warning.
     pub fn enter(&self, node: NodeId, connection: L, now: Duration) -> Session<L> {
         let mut inner = self.inner();
         inner.next += 1;
@@ -104,7 +105,7 @@ impl<L: Line> Sessions<L> {
         session
     }
 
-    /// Removes an ended session; false: another has taken its place.
+    /// Removes an ended session. Returns false if it has already been replaced.
     pub fn leave(&self, node: NodeId, session: &Session<L>) -> bool {
         let mut inner = self.inner();
         let last = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
@@ -122,12 +123,12 @@ impl<L: Line> Sessions<L> {
         self.inner().sessions.keys().copied().collect()
     }
 
-    /// When the session of a node began.
+    /// Returns when a node's session started.
     pub fn began(&self, node: NodeId) -> Option<Duration> {
         self.inner().sessions.get(&node).map(|s| s.began)
     }
 
-    /// Every node connected, or heard lately.
+    /// Returns every node that is connected or was heard recently.
     pub fn hearings(&self, now: Duration) -> BTreeMap<NodeId, Hearing> {
         let inner = self.inner();
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
@@ -137,14 +138,14 @@ impl<L: Line> Sessions<L> {
         hearings.collect()
     }
 
-    /// Ends the session of a node if it is older than the one it has at another server since `younger`.
+    /// Closes a node's session if it is older than the node's session on another server, which started at `newer`.
     pub fn replace(&self, node: NodeId, younger: Duration) {
         let Some(session) = self.get(node).filter(|s| s.began < younger) else { return };
         tracing::info!(%node, address = %session.connection.address(), "the node has a younger session at another server: this one ends");
         session.connection.hang_up(close::REPLACED, "replaced by a newer session of this node at another server");
     }
 
-    /// Sends all agents to other servers. Gives how many there were.
+    /// Closes all sessions, so that the agents move to other servers. Returns the number of sessions.
     pub fn close_all(&self) -> usize {
         let inner = self.inner();
         for session in inner.sessions.values().filter(|s| !s.connection.is_closed()) {
@@ -157,7 +158,7 @@ impl<L: Line> Sessions<L> {
         self.inner().heard.get(&node).map(|h| h.at())
     }
 
-    /// Ends the sessions of nodes that the state no longer has, and forgets when they were heard.
+    /// Closes the sessions of nodes that were removed from the state, and forgets when they were last heard.
     pub fn prune(&self, state: &State) {
         let mut inner = self.inner();
         for (node, session) in inner.sessions.iter().filter(|(node, _)| !state.nodes.contains_key(*node)) {

@@ -1,7 +1,7 @@
-//! What all nodes together used in the last hour, for an overview that must not ask each of them.
+//! The cluster's total resource usage over the last hour, so that the overview does not have to query every node.
 //!
-//! At each step every server adds up what its own nodes use and what the others say of theirs. It is kept in memory alone:
-//! after a start the hour begins anew.
+//! At each step, every server adds the usage of its own nodes to the totals that the other servers report. The history
+//! is kept only in memory and is lost on restart.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
@@ -14,17 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, relay};
 
-/// Agents tell no more often when nobody watches.
+/// The agents' reporting interval when no user is watching.
 const STEP: Span = USAGE_EVERY;
-/// An hour.
+/// One hour of steps.
 const POINTS: u64 = 360;
 
-/// What several nodes use together.
+/// Summed CPU and memory usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Total {
-    /// Thousandths of a core.
+    /// Millicores.
     pub cpu: u64,
-    /// Bytes that cannot be taken back without harm.
+    /// Working set in bytes.
     pub memory: u64,
 }
 
@@ -38,19 +38,19 @@ fn start(at: Timestamp) -> Timestamp {
     Timestamp(at.0 - at.0 % STEP.0)
 }
 
-/// By the start of their step.
+/// The cluster's usage totals, keyed by the start of their step.
 #[derive(Debug, Clone, Default)]
 pub struct Totals(BTreeMap<Timestamp, Total>);
 
 impl Totals {
     fn take(&mut self, now: Timestamp, total: Total) {
         let now = start(now);
-        // What is later than now was taken before the clock was set back.
+        // Samples in the future were taken before the clock was set back.
         self.0.retain(|&at, _| at < now && now.since(at).0 < POINTS * STEP.0);
         self.0.insert(now, total);
     }
 
-    /// The hour up to `now`; its last step may not be over.
+    /// Returns the hour up to `now`. The last step may be incomplete.
     pub fn history(&self, now: Timestamp) -> MetricHistory {
         let last = start(now);
         let steps = (0..POINTS).rev().map(|back| self.0.get(&(last - Span(back * STEP.0))));
@@ -63,7 +63,7 @@ impl Totals {
     }
 }
 
-/// Those of this server.
+/// This server's shared [`ClusterUsageHistory`].
 #[derive(Default)]
 pub(super) struct Kept(Mutex<Totals>);
 
@@ -73,7 +73,7 @@ impl Kept {
     }
 }
 
-/// Adds up at the beginning of each step, until the gateway stops.
+/// Records a sample at the start of each step until the gateway stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let clock = &shared.store.env.clock;
     loop {
@@ -86,7 +86,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let here = shared.usages.total(clock.monotonic());
         let elsewhere = relay::totals(&shared, &shared.endpoint).await;
         let total: Total = elsewhere.into_iter().chain([here]).sum();
-        // No host has told anything yet: that is a gap, and not that nothing is used.
+        // If no node has reported yet, leave a gap instead of recording zero usage.
         if total != Total::default() {
             shared.totals.0.lock().unwrap_or_else(PoisonError::into_inner).take(now, total);
         }

@@ -1,6 +1,6 @@
-//! What a session tells an agent of the cluster's CAs, and what the agent tells of its own trust and clock.
+//! Sends the trust bundle to an agent, and records which CAs the agent trusts and its clock skew.
 //!
-//! Both come back with each heartbeat until the state says the same: a lost proposal costs a second.
+//! Both are proposed again on heartbeats until the state matches, so a lost proposal costs one second.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use optimus_host::tls;
 
 use super::Shared;
 
-/// Longest wait for a proposal at a heartbeat; it is made again at the next.
+/// Timeout for a proposal made at a heartbeat. The next heartbeat retries it.
 const TELL_WITHIN: Duration = Duration::from_secs(1);
-/// Heartbeats between two words about one clock.
+/// Number of heartbeats between clock skew updates for one node.
 const CLOCK_EVERY: u64 = 10;
 
-/// What one session knows.
+/// One session's view of the agent's trusted CAs and clock skew.
 #[derive(Default)]
 pub struct Known(Mutex<Inner>);
 
@@ -26,7 +26,7 @@ pub struct Known(Mutex<Inner>);
 struct Inner {
     trusting: Option<Trusting>,
     clock: ClockSkew,
-    /// The ping under way: its number, and when it was sent by the monotonic clock.
+    /// The ping in flight: its number and its send time on the monotonic clock.
     ping: Option<(u64, Duration)>,
     beats: u64,
 }
@@ -37,7 +37,7 @@ impl Known {
     }
 
     pub fn told(&self, trusting: Trusting) {
-        // What is over the bound cannot be true: so many were never told.
+        // An acknowledgement with more roots than the limit is invalid, because that many are never sent.
         self.inner().trusting = (trusting.roots.len() <= ROOTS_MAX).then_some(trusting);
     }
 
@@ -53,7 +53,7 @@ impl Known {
         }
     }
 
-    /// At each heartbeat: lets the state know what has changed of `row`.
+    /// Proposes the changes to the node's `row`. Called at each heartbeat.
     pub async fn tell(&self, shared: &Shared, state: &State, row: &Node) {
         let Some(cluster) = state.cluster.as_ref() else { return };
         for command in self.commands(cluster, row) {
@@ -93,13 +93,14 @@ impl Known {
     }
 }
 
-/// Numbers of the newest CA trusted and of the signer; none when it is of CAs this state does not know (yet, or any more).
+/// Returns the numbers of the newest trusted CA and of the signing CA, or `None` if the state does not know them (yet,
+/// or any more).
 fn numbers(cluster: &Cluster, told: &Trusting) -> Option<(u32, u32)> {
     let number = |hash: &[u8; 32]| cluster.number_of(|certificate| tls::sha256(certificate) == *hash);
     Some((told.roots.iter().filter_map(number).max()?, number(&told.signer)?))
 }
 
-/// What to send when `sent` was sent last.
+/// Returns the trust bundle if it differs from the one last `sent`.
 pub fn due(shared: &Shared, sent: &[Vec<u8>]) -> Option<Trust> {
     let (progress, roots) = shared.identity.trust();
     (roots != sent).then_some(Trust { progress, roots })

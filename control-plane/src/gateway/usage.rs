@@ -1,4 +1,4 @@
-//! What the nodes connected here use, as their agents last told.
+//! The latest resource usage reported by the agents connected to this server.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,25 +18,25 @@ use super::Shared;
 use super::totals::Total;
 use crate::federation::FRESH;
 
-/// Longest frame: all figures of the most copies a node may have.
+/// Maximum frame size: all metrics for the maximum number of replicas on a node.
 const FRAME_MAX: usize = 2 << 20;
 
-/// Newest figures of one node.
+/// The latest metrics of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeUsage {
-    /// The agent's clock as it measured.
+    /// Measurement time on the agent's clock.
     pub at: Timestamp,
-    /// Our monotonic clock as it came.
+    /// Arrival time on this server's monotonic clock.
     pub came: Duration,
     pub host: Measured,
     pub allocs: BTreeMap<AllocId, Measured>,
 }
 
-/// Newest figures of one subject.
+/// The latest metrics of a host or an allocation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Measured {
     pub figures: Figures,
-    /// CPU between these figures and those before.
+    /// Average CPU usage since the previous sample.
     pub cpu: Option<Millicores>,
 }
 
@@ -45,7 +45,7 @@ impl Measured {
         let before = self.figures.cpu_usec;
         self.figures.take(changes);
         self.cpu = before.zip(self.figures.cpu_usec).and_then(|(before, now)| {
-            // Microseconds in a millisecond are thousandths of a core.
+            // Microseconds of CPU per millisecond equal millicores.
             let used = now.checked_sub(before)?.checked_div(over.0)?;
             u32::try_from(used).ok().map(Millicores)
         });
@@ -53,7 +53,7 @@ impl Measured {
 }
 
 impl NodeUsage {
-    /// False: more copies than a node may have.
+    /// Applies a usage report. Returns false if it exceeds the limit on replicas per node.
     fn take(&mut self, usage: Usage, came: Duration) -> bool {
         let Usage { at, host, allocs, gone } = usage;
         let over = at.since(self.at);
@@ -69,7 +69,8 @@ impl NodeUsage {
     }
 }
 
-/// What one server tells another of a node. Ages instead of times: their clocks count from different moments.
+/// Wire form of a node's usage between servers. It carries an age instead of a time, because their monotonic clocks
+/// have different origins.
 #[derive(Serialize, Deserialize)]
 struct Told {
     node: NodeId,
@@ -117,15 +118,15 @@ pub(super) fn hear(bytes: &[u8], now: Duration) -> Result<Vec<(NodeId, NodeUsage
     Ok(usages.collect())
 }
 
-/// Of every node with a session here.
+/// The latest usage of every node that has a session on this server.
 #[derive(Default)]
 pub struct Usages {
     nodes: Mutex<BTreeMap<NodeId, NodeUsage>>,
-    /// Milliseconds of our monotonic clock until which somebody watches.
+    /// A user is watching until this time, in milliseconds on the monotonic clock.
     watched: AtomicU64,
 }
 
-/// Whoever looks is taken to watch for so long.
+/// A user counts as watching for this long after a request.
 const WATCHING: Duration = Duration::from_secs(15);
 
 impl Usages {
@@ -133,12 +134,12 @@ impl Usages {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody looks: agents tell more often for a while.
+    /// Records that a user is watching, which makes agents report more often for a while.
     pub fn watch(&self, now: Duration) {
         self.watched.fetch_max(u64::try_from((now + WATCHING).as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// How often agents should tell.
+    /// Returns the interval at which agents should report.
     pub fn pace(&self, now: Duration) -> Span {
         if now.as_millis() < u128::from(self.watched.load(Ordering::Relaxed)) { USAGE_WATCHED } else { USAGE_EVERY }
     }
@@ -147,7 +148,7 @@ impl Usages {
         self.lock().iter().map(|(node, usage)| (*node, usage.clone())).collect()
     }
 
-    /// What all hosts use together whose figures are fresh.
+    /// Sums the usage of all hosts with fresh metrics.
     pub(super) fn total(&self, now: Duration) -> Total {
         let fresh = |usage: &&NodeUsage| now.saturating_sub(usage.came) <= FRESH;
         let one = |NodeUsage { host, .. }: &NodeUsage| Total {
@@ -157,11 +158,11 @@ impl Usages {
         self.lock().values().filter(fresh).map(one).sum()
     }
 
-    /// What each copy uses, of the hosts whose figures are fresh.
+    /// Returns the usage of each replica on the hosts with fresh metrics.
     pub(super) fn copies(&self, now: Duration) -> Vec<(AllocId, Total)> {
         let nodes = self.lock();
         let fresh = nodes.values().filter(|usage| now.saturating_sub(usage.came) <= FRESH);
-        // One just started has no figures before these to compare with.
+        // A replica that has just started has no previous sample from which to compute CPU usage.
         let one = |(id, measured): (&AllocId, &Measured)| {
             let cpu = measured.cpu?.0.into();
             Some((*id, Total { cpu, memory: measured.figures.memory_working().unwrap_or(0) }))
@@ -174,7 +175,7 @@ impl Usages {
     }
 }
 
-/// Reads what an agent tells until its session ends; one of an older version tells nothing.
+/// Reads an agent's usage reports until its session ends. Older agents send none.
 pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId, version: u16) -> Result<(), FrameError> {
     if version < VERSION_USAGE {
         return std::future::pending().await;
@@ -182,7 +183,7 @@ pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId,
     loop {
         let stream = connection.accept_uni().await.map_err(quinn::ReadError::ConnectionLost)?;
         let mut reader = FrameReader::new(stream, FRAME_MAX);
-        let mut known = NodeUsage::default(); // a new stream begins with everything
+        let mut known = NodeUsage::default(); // a new stream starts with a full report
         while let Some(message) = reader.next().await? {
             let Message::Usage(usage) = message else {
                 return Err(optimus_common::codec::DecodeError::Payload("another message than usage on its stream".into()).into());

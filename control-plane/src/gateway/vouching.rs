@@ -1,7 +1,8 @@
-//! Tokens by which copies prove to others who they are.
+//! Issues workload identity tokens, with which replicas authenticate to other systems.
 //!
-//! A token is made of the copy, the key that signs and the quarter of an hour: that of any server is as good. So it goes to the node
-//! with its desired set, which is sent when one of these is another than before, and nothing is asked for, remembered or lost.
+//! A token depends only on the replica, the signing key and the current quarter of an hour, so every server issues an
+//! equivalent one. Tokens travel with the desired set, which is resent when one of these inputs changes. Nothing has to
+//! be requested or stored, so nothing can be lost.
 
 use std::time::Duration;
 
@@ -15,26 +16,27 @@ use optimus_core::state::State;
 use super::Shared;
 use crate::auth::copies::{self, Signer, Subject};
 
-/// A copy gets new tokens this often: three quarters of their time are left when the next ones come.
+/// Token renewal interval. A token still has three quarters of its lifetime left when it is replaced.
 pub const RENEWED_EVERY: Span = Span::secs(15 * 60);
 
-/// Longest wait for a key to sign with: the node's heartbeats wait, too.
+/// Timeout for obtaining a signing key. It is short because the node's heartbeats wait too.
 const KEY_WITHIN: Duration = Duration::from_secs(1);
 
-/// What signs the tokens of a node now.
+/// Signs one node's tokens for the current renewal period.
 pub struct Voucher {
     signer: Signer,
     begins: Timestamp,
 }
 
-/// Whether any copy on the node has tokens.
+/// Whether any replica on the node uses workload identity tokens.
 fn is_wanted(state: &State, node: NodeId) -> bool {
     let has = |spec: &WorkloadSpec| !spec.inside.identity.is_empty();
     desired_allocs(state, node).any(|alloc| state.release(&alloc.key, alloc.release).is_some_and(|release| has(&release.spec)))
 }
 
 impl Voucher {
-    /// What signs for a node, if it needs any. Only the first key, and each month's, needs a leader.
+    /// Returns an issuer if the node needs tokens. A leader is required only to create the first key and each month's
+    /// new one.
     pub async fn of(shared: &Shared, node: NodeId) -> Option<Self> {
         let (store, tokens) = (&shared.store, &*shared.identity);
         let now = store.env.clock.now();
@@ -58,12 +60,12 @@ impl Voucher {
         Some(Voucher { signer, begins: Timestamp(now.0 - now.0 % RENEWED_EVERY.0) })
     }
 
-    /// Tells the tokens of now from those of before.
+    /// Returns a value that changes whenever the tokens change.
     pub fn mark(&self) -> Vec<u8> {
         [self.signer.id.as_bytes(), self.signer.issuer.as_bytes(), &self.begins.0.to_le_bytes()].concat()
     }
 
-    /// Puts its tokens into what the agent of a copy is told.
+    /// Adds a replica's tokens to its entry in the desired set.
     pub fn vouch_for(&self, alloc: &mut DesiredAlloc, node: NodeId) {
         let Ok(mut spec) = alloc.spec() else { return };
         if spec.inside.identity.is_empty() {

@@ -1,4 +1,5 @@
-//! The cluster's certificate authority: signs for agents and servers, decides nothing about who may have one.
+//! The cluster's certificate authority. It signs certificates for agents and servers; authorization is up to its
+//! callers.
 
 use std::net::IpAddr;
 
@@ -11,20 +12,20 @@ use rcgen::{
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
 
-/// How long the CA's own certificate holds.
+/// Lifetime of the CA's own certificate.
 pub const CA_LIFETIME: Span = Span(10 * 365 * DAY);
-/// An agent outlives a day without servers and then renews within the grace of [`tls::RENEWAL_GRACE`].
+/// An agent survives a day without servers, and can then still renew within [`tls::RENEWAL_GRACE`].
 pub const AGENT_LIFETIME: Span = Span(DAY);
 pub const SERVER_LIFETIME: Span = Span(90 * DAY);
-/// Certificates begin this long before they are made, for peers whose clocks are behind.
+/// Certificates are backdated by this much, for peers whose clocks are behind.
 pub const BACKDATE: Span = Span(5 * 60_000);
-/// The CA after a CA is below it for those who know no newer one.
+/// Path length constraint. Peers that trust only the previous CA see its successor as an intermediate.
 const SUCCESSORS: u8 = 1;
 const DAY: u64 = 24 * 3_600_000;
 /// Length of an uncompressed P-256 point.
 const P256_POINT: usize = 65;
 
-/// Why no certificate was issued.
+/// Error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     #[error("certificate request of {0} bytes is longer than {DER_MAX}")]
@@ -41,32 +42,32 @@ pub enum IssueError {
     Key(#[from] TlsError),
 }
 
-/// A certificate and what the cluster remembers of it.
+/// An issued certificate and the details that the cluster records about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
     /// DER.
     pub certificate: Vec<u8>,
     pub key_fingerprint: [u8; 32],
     pub expires_at: Timestamp,
-    /// Certificate of the CA that signed, DER.
+    /// The issuing CA's certificate in DER.
     pub issuer: Vec<u8>,
 }
 
-/// A certificate request that proved possession of its key.
+/// A certificate signing request whose signature proved possession of its key.
 pub struct CheckedRequest {
     public_key: rcgen::PublicKey,
     pub key_fingerprint: [u8; 32],
 }
 
 impl CheckedRequest {
-    /// Reads a PKCS#10 request in DER and checks its signature. Only the key is used of it.
+    /// Parses a PKCS#10 request in DER and verifies its signature. Only its public key is used.
     pub fn parse(der: &[u8]) -> Result<Self, IssueError> {
         if der.len() > DER_MAX {
             return Err(IssueError::RequestTooLong(der.len()));
         }
         let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(der)).map_err(IssueError::Request)?;
         let public_key = request.public_key;
-        // The algorithm was told by the signature; the length ties the key itself to the curve.
+        // The algorithm comes from the signature. The length check ties the key itself to the curve.
         if PublicKeyData::algorithm(&public_key) != &PKCS_ECDSA_P256_SHA256 || public_key.der_bytes().len() != P256_POINT {
             return Err(IssueError::Algorithm);
         }
@@ -79,7 +80,7 @@ impl CheckedRequest {
 pub struct Successor {
     /// DER.
     pub certificate: Vec<u8>,
-    /// The same name and key, certified by the CA before. DER.
+    /// Cross-certificate in DER: the same name and key, signed by the previous CA.
     pub cross: Vec<u8>,
     /// PKCS#8 in DER.
     pub secret: zeroize::Zeroizing<Vec<u8>>,
@@ -93,7 +94,7 @@ pub struct Ca {
 }
 
 impl Ca {
-    /// Makes the CA of a new cluster; also gives its private key (PKCS#8, secret).
+    /// Creates the CA of a new cluster. Also returns its private key in PKCS#8.
     pub fn create(cluster: ClusterId, env: &Env) -> Result<(Self, zeroize::Zeroizing<Vec<u8>>), IssueError> {
         let key = Key::generate()?;
         let secret = key.to_pkcs8();
@@ -102,7 +103,7 @@ impl Ca {
         Ok((Self::open(cluster, certificate.der(), key)?, secret))
     }
 
-    /// Makes the CA that shall take this one's place, as number `number` of the cluster.
+    /// Creates this CA's successor, as the cluster's CA number `number`.
     pub fn successor(&self, number: u32, env: &Env) -> Result<Successor, IssueError> {
         let key = Key::generate()?;
         let name = format!("optimus cluster {} CA {number}", self.cluster);
@@ -113,7 +114,7 @@ impl Ca {
         Ok(Successor { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), secret: key.to_pkcs8() })
     }
 
-    /// Takes up the CA of an existing cluster.
+    /// Loads the CA of an existing cluster.
     pub fn open(cluster: ClusterId, certificate: &[u8], key: Key) -> Result<Self, IssueError> {
         let certificate = CertificateDer::from(certificate.to_vec());
         let issuer = Issuer::from_ca_cert_der(&certificate, key.into_pair()).map_err(IssueError::Sign)?;
@@ -124,7 +125,7 @@ impl Ca {
         &self.certificate
     }
 
-    /// Certifies the key of `request` as the agent of `node`.
+    /// Issues an agent certificate for `node` with the key in `request`.
     pub fn issue_agent(&self, request: &CheckedRequest, node: NodeId, env: &Env) -> Result<Issued, IssueError> {
         let mut params = base(format!("optimus agent {node}"), env, AGENT_LIFETIME);
         params.subject_alt_names = vec![self.uri(Role::Agent(node))?];
@@ -132,7 +133,7 @@ impl Ca {
         self.sign(params, &request.public_key, request.key_fingerprint, env)
     }
 
-    /// Certifies `key` as server `number`, reachable under `names`.
+    /// Issues a certificate for server `number` with `key`, valid for `names`.
     pub fn issue_server(&self, key: &Key, number: u64, names: &[String], env: &Env) -> Result<Issued, IssueError> {
         let mut params = base(format!("optimus server {number}"), env, SERVER_LIFETIME);
         params.subject_alt_names = vec![self.uri(Role::Server(number))?, dns(SERVER_NAME)?];
@@ -169,7 +170,7 @@ impl Ca {
     }
 }
 
-/// What the certificates of CAs have in common. `below`: how many other CAs may come between this one and a certificate.
+/// Common parameters of CA certificates. `path_len` is the maximum number of intermediate CAs below this one.
 fn authority(name: String, below: u8, env: &Env) -> CertificateParams {
     let mut params = base(name, env, CA_LIFETIME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
@@ -193,7 +194,7 @@ fn dns(name: &str) -> Result<SanType, IssueError> {
     Ok(SanType::DnsName(name.to_owned().try_into().map_err(|_| IssueError::Name(name.to_owned()))?))
 }
 
-/// What all our certificates have in common.
+/// Common parameters of all certificates.
 fn base(common_name: String, env: &Env, lifetime: Span) -> CertificateParams {
     let now = env.clock.now();
     let at = |time: Timestamp| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time.0 / 1000);
@@ -202,7 +203,7 @@ fn base(common_name: String, env: &Env, lifetime: Span) -> CertificateParams {
     serial[0] = serial[0] & 0x3f | 0x40; // positive, and of full length
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    // The field holds 64 characters.
+    // The common name is limited to 64 characters.
     params.distinguished_name.push(DnType::CommonName, common_name.chars().take(64).collect::<String>());
     params.not_before = at(now - BACKDATE);
     params.not_after = at(now + lifetime);

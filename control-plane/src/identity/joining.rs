@@ -1,4 +1,4 @@
-//! The joiner's side: a server with a token becomes one of the cluster.
+//! The client side of a server join: redeems a join token and stores the resulting identity.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,16 +19,16 @@ use super::record::{self, Record, RecordError};
 use super::root_key::{RootKey, RootKeyError};
 use crate::auth::AdminToken;
 
-/// Longest wait for the answer: the cluster commits the server before it answers.
+/// Timeout for the response. The cluster commits the new server before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Longest wait for one server to answer the knock.
+/// Timeout for connecting to one server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_MAX: usize = 64 << 10;
-/// How long the joiner goes on asking a cluster that has no leader at the moment.
+/// How long to keep retrying while the cluster has no leader.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Why the server did not join.
+/// Error from joining a cluster as a server.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
@@ -61,8 +61,8 @@ pub enum JoinError {
     },
 }
 
-/// Joins the cluster of `token` as the server `facts` describe. Afterwards `data_dir` holds the record, the root key and
-/// the administrator's token, all durable. Asking again after a crash burns no second use of the token.
+/// Joins the cluster of `token` as the server that `facts` describe. On success, the record, the root key and the admin
+/// token are durable in `data_dir`. Retrying after a crash does not consume another use of the token.
 pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) -> Result<Record, JoinError> {
     let token = JoinToken::decode(token)?;
     token.check(env.clock.now())?;
@@ -85,7 +85,7 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
     let understood = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
     let cluster: Cluster = answer.cluster.open().map_err(|_| understood("a cluster that does not decode"))?;
     let servers: Vec<ServerRow> = answer.servers.open().map_err(|_| understood("servers that do not decode"))?;
-    // The pinned handshake vouches for the server; a mistake must still not be stored.
+    // The pinned handshake has authenticated the server, but a faulty response must still not be stored.
     if !cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256) {
         return Err(understood("a CA other than the pinned one"));
     }
@@ -94,14 +94,14 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
     let path = data_dir.join(crate::auth::TOKEN_FILE);
     files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
     let record = Record::new(answer.server, cluster, &key, servers, &root, env);
-    // Last: with it the server is a member.
+    // Store the record last, because it makes this server a member.
     record.store(data_dir)?;
     record::forget_pending(data_dir);
     tracing::info!(cluster = %record.cluster.id, server = record.server, through = server, "joined the cluster");
     Ok(record)
 }
 
-/// Asks all servers of the token until one answers, `PATIENCE` at most.
+/// Tries the token's servers until one responds, for at most `JOIN_TIMEOUT`.
 async fn ask_until(token: &JoinToken, request: &ServerJoinRequest, env: &Env) -> Result<(String, ServerJoinAnswer), JoinError> {
     let config = transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
     let endpoint = transport::client_endpoint()?;
@@ -141,7 +141,8 @@ async fn ask_until(token: &JoinToken, request: &ServerJoinRequest, env: &Env) ->
             }
         }
         match wrong {
-            // Silence elsewhere explains less than an impostor, or a reused address.
+            // If no server had another error, the pin mismatch (an impostor or a reused address) is the best
+            // explanation.
             Some(server) if tried.is_empty() => return Err(JoinError::WrongCluster { server }),
             _ if env.clock.monotonic() >= deadline => return Err(JoinError::Unreachable { tried }),
             _ => {

@@ -1,7 +1,7 @@
-//! The servers of the cluster as this one knows them: where they are and which key each must show.
+//! This server's view of the cluster's servers: their addresses and pinned keys.
 //!
-//! Filled from the record on disk at start, then from replicated state as it changes, and written back, so that a
-//! restart finds its peers before it has a leader.
+//! It is loaded from the on-disk record at startup, updated from the replicated state and written back, so that a
+//! restarted server can find its peers before there is a leader.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -46,12 +46,12 @@ impl Members {
         self.0.rows.read().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Where to reach server `id`.
+    /// Returns the address of server `id`.
     pub fn address(&self, id: u64) -> Option<String> {
         self.rows().get(&id).map(|row| row.address.clone())
     }
 
-    /// Seals the secrets of the record with `root`. Durable when it returns.
+    /// Reseals the record's secrets with `root`. Durable on return.
     pub fn reseal(&self, key: &Key, root: &RootKey, env: &Env) -> Result<(), RecordError> {
         let record = self.0.record.read().unwrap_or_else(|e| e.into_inner()).resealed(key, root, env);
         record.store(&self.0.data_dir)?;
@@ -59,10 +59,10 @@ impl Members {
         Ok(())
     }
 
-    /// Takes what the state says; tells whether that was news. Durable when it returns.
+    /// Updates the members from the state and returns whether anything changed. Durable on return.
     ///
-    /// A state that is still being replayed says nothing of who joined later, and the leader that brings the rest of the log may be one
-    /// of them. Ids are given in the order of the log, so it is known who they are.
+    /// A state that is still being replayed lacks the servers that joined later, and one of them may be the leader that
+    /// sends the rest of the log. Ids are assigned in log order, so those servers can be identified and kept.
     pub fn update(&self, state: &State) -> Result<bool, RecordError> {
         let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return Ok(false) };
         let cluster = cluster.without_rest();
@@ -77,7 +77,7 @@ impl Members {
             if *self.rows() == fresh && (held.cluster == cluster || older) {
                 return Ok(false);
             }
-            // A state that is still being replayed must not take back a CA that others sign with by now.
+            // A state that is still being replayed must not roll back to before a CA that others already sign with.
             let cluster = if older { held.cluster.clone() } else { cluster };
             held.updated(cluster, fresh.values().cloned().collect())
         };
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    /// The state once the last of `servers` had joined.
+    /// The state after the last of `servers` joined.
     fn state(servers: &[u64]) -> State {
         let mut state = State::default();
         state.cluster = Some(cluster());
@@ -135,7 +135,7 @@ mod tests {
         state
     }
 
-    /// Server 90 joins a cluster that 40 leads, and takes in the log from its beginning: when there was only server 1.
+    /// Server 90 joins a cluster led by 40 and replays the log from the start, when only server 1 existed.
     #[test]
     fn a_server_that_replays_the_log_does_not_forget_who_joined_since() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
@@ -147,12 +147,12 @@ mod tests {
             assert!(!members.update(&state(replayed)).unwrap(), "{replayed:?} is no news");
             assert_eq!(known(), [true; 3], "at {replayed:?}");
         }
-        // Who is gone from a state that knew it has left.
+        // A server that is missing from a later state has left.
         assert!(members.update(&state(&[1, 90])).unwrap());
         assert_eq!(known(), [true, false, true]);
     }
 
-    /// There may be thousands of them, and the record must stay short enough to be read.
+    /// There may be thousands of unknown replicas, and the record must stay within its size limit.
     #[test]
     fn copies_that_a_restored_cluster_does_not_know_are_not_in_the_record() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());

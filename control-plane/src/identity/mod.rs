@@ -1,10 +1,11 @@
-//! Who belongs to the cluster: its certificate authority, this server's own certificate, and the TLS
-//! settings of the server's two listeners.
+//! Cluster identity: the certificate authority, this server's certificate and the TLS settings of the server's two
+//! listeners.
 //!
-//! The CA is made at the first start. Its private key lives in replicated state sealed with the
-//! [root key](root_key), so that every server can issue. A server keeps its key pair for its life (peers know it by that)
-//! in its [record](record) on disk; its certificate it makes anew at each start, at half its life, and when another CA
-//! begins to sign. What is trusted and who signs follows the replicated state in one place: [`Identity::run`].
+//! The CA is created at the first start. Its private key is stored in the replicated state, sealed with the [root
+//! key](root_key), so that every server can issue certificates. A server keeps one key pair for life in its on-disk
+//! [record](record), because peers pin that key. It reissues its certificate at each start, at half its lifetime, and
+//! when a new CA starts signing. [`Identity::run`] is the only place where the trusted and signing CAs follow the
+//! replicated state.
 
 pub mod ca;
 pub mod joining;
@@ -45,15 +46,15 @@ pub use vaults::SecretBox;
 use crate::peers::PeerSettings;
 use crate::store::{ProposeError, Store};
 
-/// Longest wait at start for a leader that can make the cluster.
+/// How long startup waits for a leader that can create the cluster.
 const CREATE_PATIENCE: Duration = Duration::from_secs(30);
 const CREATE_RETRY: Duration = Duration::from_millis(100);
-/// How often a server looks whether its certificate is due. Clocks are set, and hosts wake up after months: until it has looked,
-/// it shows one that nobody takes.
+/// Interval between checks for certificate renewal. It is short because clocks get adjusted and hosts resume after
+/// months, and until the next check the server presents a certificate that no peer accepts.
 const RENEWAL_CHECK: Duration = Duration::from_secs(5);
 const CA_KEY: &str = "CA key";
 
-/// Why a server has no identity.
+/// Error from creating or loading a server's identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(transparent)]
@@ -76,17 +77,17 @@ pub enum IdentityError {
     Quic(#[from] SetupError),
 }
 
-/// What this server is called.
+/// The names by which this server is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerNames {
-    /// Its number among the servers.
+    /// The server's Raft id.
     pub server: u64,
-    /// DNS names and IP addresses (without port) people and agents may reach it at, beside `localhost`,
-    /// the loopback addresses and the host's own name, which are always there.
+    /// DNS names and IP addresses (without port) at which users and agents can reach the server. `localhost`, the
+    /// loopback addresses and the host name are always added.
     pub names: Vec<String>,
 }
 
-/// This server's part in the cluster's identity.
+/// This server's keys and certificate, and its view of the cluster's CAs.
 pub struct Identity {
     env: Env,
     cluster: ClusterId,
@@ -103,18 +104,18 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Founds the cluster in `store`: makes root key, CA and this server's own key and record. Started anew after it was
-    /// cut short, it goes on where it ended.
+    /// Bootstraps the cluster in `store`: creates the root key, the CA, and this server's key and record. If
+    /// interrupted, it resumes where it stopped.
     pub async fn found(data_dir: &Path, store: &Store, names: &ServerNames) -> Result<Arc<Self>, IdentityError> {
         let env = store.env.clone();
         let key = RootKey::open(data_dir)?;
         let (cluster, key) = match (settled(store).await?.cluster.clone(), key) {
             (Some(cluster), Some(key)) => (cluster, key),
-            // A new key would not open the old CA; making one would only hide that.
+            // A new key could not unseal the existing CA, and creating one would only hide the problem.
             (Some(_), None) => return Err(RootKeyError::Missing { path: data_dir.join(root_key::FILE) }.into()),
             (None, key) => {
                 let key = match key {
-                    Some(key) => key, // a first start that was cut short
+                    Some(key) => key, // left by an interrupted first start
                     None => RootKey::create(data_dir, &env)?,
                 };
                 (create(store, &key).await?, key)
@@ -131,13 +132,13 @@ impl Identity {
         Self::open(data_dir, record, names, &env)
     }
 
-    /// The identity this data directory's record tells of. Needs nobody else.
+    /// Loads the identity from the data directory's record, without contacting other servers.
     pub fn open(data_dir: &Path, record: Record, names: &ServerNames, env: &Env) -> Result<Arc<Self>, IdentityError> {
         let fits = |key: &RootKey| check_root_key(&record.cluster, key).is_ok();
         let root = RootKey::find(data_dir, fits)?.ok_or_else(|| RootKeyError::Missing { path: data_dir.join(root_key::FILE) })?;
         let cluster = record.cluster.id;
         let authority = Authority::open(&record.cluster, &root)?;
-        // Cut short while it took up another root key: the record's own key may be sealed with the one before.
+        // After an interrupted root key rotation, the record's key may still be sealed with the previous root key.
         let key = match (record.key(&root), RootKey::open(data_dir)?) {
             (Err(_), Some(before)) => record.key(&before)?,
             (key, _) => key?,
@@ -187,8 +188,8 @@ impl Identity {
         &self.members
     }
 
-    /// The text of the root key's file: for a server that joins `cluster`, and nobody else. `None` while this server has
-    /// yet to take up the key that the cluster has now.
+    /// Returns the root key in file format, only for a server that is joining `cluster`. Returns `None` until this
+    /// server has adopted the cluster's current key.
     pub fn root_key_text(&self, cluster: &Cluster) -> Option<zeroize::Zeroizing<String>> {
         let root = self.root();
         check_root_key(cluster, &root).ok().map(|()| root.to_text())
@@ -202,53 +203,53 @@ impl Identity {
         self.authority.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// Certificate of the CA that signs, DER.
+    /// The signing CA's certificate in DER.
     pub fn ca_der(&self) -> Vec<u8> {
         self.authority().of.ca_certificate.clone()
     }
 
-    /// Certificates of all CAs trusted at the moment, DER; the one that signs first.
+    /// The certificates of all currently trusted CAs in DER, starting with the signing CA.
     pub fn trusted(&self) -> Vec<Vec<u8>> {
         self.trust().1
     }
 
-    /// The same, and how far the rotations are.
+    /// Like [`Self::trusted`], along with the CA rotation progress counter.
     pub fn trust(&self) -> (u64, Vec<Vec<u8>>) {
         let held = self.authority();
         (held.of.ca_progress(), held.of.roots().into_iter().map(<[u8]>::to_vec).collect())
     }
 
-    /// The same as PEM, for HTTPS clients.
+    /// The trusted CA certificates in PEM, for HTTPS clients.
     pub fn ca_pem(&self) -> String {
         self.trusted().iter().map(|der| pem(der)).collect()
     }
 
-    /// SHA-256 of the certificate of the CA that signs: what join tokens pin.
+    /// SHA-256 of the signing CA's certificate, which join tokens pin.
     pub fn ca_fingerprint(&self) -> [u8; 32] {
         tls::sha256(&self.ca_der())
     }
 
-    /// Certifies the key of a checked request as the agent of `node`, for [`ca::AGENT_LIFETIME`].
+    /// Issues a certificate for the agent of `node`, valid for [`ca::AGENT_LIFETIME`].
     pub fn issue_agent(&self, request: &CheckedRequest, node: NodeId) -> Result<Issued, IssueError> {
         self.authority().ca.issue_agent(request, node, &self.env)
     }
 
-    /// TLS for the HTTPS API. Follows renewals by itself.
+    /// TLS configuration for the HTTPS API. It picks up renewed certificates automatically.
     pub fn api_tls(&self, shown: Arc<dyn rustls::server::ResolvesServerCert>) -> Result<Arc<rustls::ServerConfig>, IdentityError> {
         Ok(Arc::new(tls::https_server(shown, &self.env.clock)?))
     }
 
-    /// What the API shows unless the operator has a certificate for it: this server's own.
+    /// This server's certificate, which the API presents unless the operator provides one.
     pub fn api_certificate(&self) -> Arc<dyn rustls::server::ResolvesServerCert> {
         self.certificate.clone()
     }
 
-    /// QUIC for agents and for those who join. Follows renewals by itself.
+    /// QUIC configuration for agents and joining hosts. It picks up renewed certificates automatically.
     pub fn quic_server(&self, pins: Arc<dyn PinnedKeys>) -> Result<quinn::ServerConfig, IdentityError> {
         self.quic(pins, &[ALPN_AGENT, ALPN_JOIN])
     }
 
-    /// The same, also for the servers that `pins` says are members.
+    /// Like [`Self::quic_server`], but also accepts the servers whose keys are in `pins`.
     pub fn quic_server_with_peers(&self, pins: Arc<dyn PinnedKeys>) -> Result<quinn::ServerConfig, IdentityError> {
         self.quic(pins, &[ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_RELAY])
     }
@@ -258,17 +259,17 @@ impl Identity {
         Ok(transport::server_config(config)?)
     }
 
-    /// The authorities trusted by everything made from this identity.
+    /// The trust store shared by every TLS configuration created from this identity.
     pub fn roots(&self) -> &Arc<Roots> {
         &self.roots
     }
 
-    /// For [`transport::server_endpoint`]: the same at each start of this server. Secret.
+    /// The QUIC stateless reset secret for [`transport::server_endpoint`]. It is stable across restarts of this server.
     pub fn reset_secret(&self) -> [u8; 32] {
         self.root().derive(&format!("QUIC reset of server {}", self.server))
     }
 
-    /// What this server needs to call the others.
+    /// The settings that this server needs to call other servers.
     pub fn peer_settings(&self, pins: Arc<dyn PinnedKeys>) -> PeerSettings {
         PeerSettings {
             cluster: self.cluster,
@@ -280,12 +281,13 @@ impl Identity {
         }
     }
 
-    /// When the certificate this server shows at the moment expires.
+    /// Expiry time of this server's current certificate.
     pub fn certificate_expires_at(&self) -> Timestamp {
         self.certificate.current().expires_at
     }
 
-    /// Replaces this server's certificate if half its life is over, or has yet to begin; tells whether it was.
+    /// Reissues this server's certificate if it is past half its lifetime or not yet valid. Returns whether it was
+    /// renewed.
     pub fn renew_if_due(&self) -> Result<bool, IdentityError> {
         let held = self.certificate.current();
         if (held.valid_from..held.renew_at).contains(&self.env.clock.now()) {
@@ -298,8 +300,8 @@ impl Identity {
     }
 }
 
-/// The state once it is known to be the newest: a cluster still being replayed from the log must not
-/// be taken for none.
+/// Returns the state once it has a cluster or is known to be current, so that a log still being replayed is not
+/// mistaken for an empty cluster.
 async fn settled(store: &Store) -> Result<Arc<State>, IdentityError> {
     let deadline = store.env.clock.monotonic() + CREATE_PATIENCE;
     loop {
@@ -316,7 +318,7 @@ async fn settled(store: &Store) -> Result<Arc<State>, IdentityError> {
     }
 }
 
-/// Makes the cluster, or finds the one another server made meanwhile.
+/// Creates the cluster, or returns the one that another server created meanwhile.
 async fn create(store: &Store, key: &RootKey) -> Result<Cluster, IdentityError> {
     let env = &store.env;
     let id = ClusterId(env.new_id());
@@ -324,7 +326,7 @@ async fn create(store: &Store, key: &RootKey) -> Result<Cluster, IdentityError> 
     let ca_key_sealed = key.seal(&secret, CA_KEY, id.0.as_bytes(), env);
     let command = Command::CreateCluster { id, ca_certificate: ca.certificate().to_vec(), ca_key_sealed };
     let deadline = env.clock.monotonic() + CREATE_PATIENCE;
-    // The same command each time: whichever try commits, the key is the one we hold.
+    // Retry the same command, so that whichever attempt commits uses the key held here.
     loop {
         if store.state().cluster.is_some() {
             break;
@@ -354,15 +356,15 @@ async fn create(store: &Store, key: &RootKey) -> Result<Cluster, IdentityError> 
     }
 }
 
-/// Whether `key` opens the CA key of `cluster`.
+/// Checks that `key` unseals the CA key of `cluster`.
 ///
 /// # Errors
-/// [`RootKeyError::Wrong`] when it does not.
+/// [`RootKeyError::Wrong`] if it does not.
 pub fn check_root_key(cluster: &Cluster, key: &RootKey) -> Result<(), RootKeyError> {
     key.unseal(&cluster.ca_key_sealed, CA_KEY, cluster.id.0.as_bytes()).map(drop)
 }
 
-/// The host's name, if it can be in a certificate.
+/// Returns the host name if it is valid in a certificate.
 pub fn host_name() -> Option<String> {
     let name = rustix::system::uname().nodename().to_str().ok()?.to_owned();
     let fits = !name.is_empty()
@@ -379,7 +381,8 @@ pub fn host_name() -> Option<String> {
 fn certify(authority: &Authority, key: &Key, server: u64, names: &[String], env: &Env) -> Result<Own, IdentityError> {
     let issued = authority.ca.issue_server(key, server, names, env)?;
     let now = env.clock.now();
-    // The CAs go along, for those who know only the hash of one; and the way from the CA before to the one that signs.
+    // Include the CA certificates for peers that know only a CA's hash, and the cross-certificate from the previous CA
+    // to the signing one.
     let mut chain = vec![CertificateDer::from(issued.certificate)];
     let cross = &authority.of.authorities.cross;
     if !cross.is_empty() {
@@ -391,7 +394,7 @@ fn certify(authority: &Authority, key: &Key, server: u64, names: &[String], env:
     Ok(Own { certified: Arc::new(certified), valid_from: now - ca::BACKDATE, expires_at: issued.expires_at, renew_at })
 }
 
-/// Who signs, and what is trusted, as of one moment.
+/// A snapshot of the signing CA and the trusted CAs.
 struct Authority {
     of: Cluster,
     ca: Ca,
@@ -404,7 +407,7 @@ impl Authority {
     }
 }
 
-/// A certificate in DER as PEM.
+/// Converts a DER certificate to PEM.
 pub fn pem(der: &[u8]) -> String {
     use base64::Engine as _;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
@@ -420,7 +423,7 @@ struct Own {
     renew_at: Timestamp,
 }
 
-/// The certificate new connections are shown.
+/// The certificate presented on new connections.
 struct OwnCertificate(RwLock<Own>);
 
 impl OwnCertificate {
@@ -442,7 +445,7 @@ impl ResolvesServerCert for OwnCertificate {
         Some(self.current().certified)
     }
 }
-/// Servers show each other the same certificate whoever dials.
+/// A server presents the same certificate as a client and as a server.
 impl ResolvesClientCert for OwnCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current().certified)

@@ -1,7 +1,7 @@
-//! Who this server is, on its own disk: all it needs to start, and to reach its peers, before there is a leader to ask.
+//! This server's on-disk identity: everything it needs to start and reach its peers before there is a leader.
 //!
-//! It is a copy of what the replicated state says, made whenever that changes, plus this server's own key. Its secrets
-//! are sealed with the root key.
+//! The record holds this server's key and a copy of the relevant replicated state, and is rewritten whenever that state
+//! changes. Its secrets are sealed with the root key.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,17 @@ use super::root_key::{RootKey, RootKeyError};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "server.identity";
-/// Name of the file that holds the key of a join that has not been answered yet.
+/// Name of the file that holds the key of an unfinished join.
 pub const PENDING: &str = "server.pending";
 
 const KIND: u16 = 0x5301;
 const PENDING_KIND: u16 = 0x5302;
 const VERSION: u16 = 1;
-/// A row has a few hundred bytes, the cluster a few thousand.
+/// Maximum file size. A server row takes a few hundred bytes, and the cluster a few thousand.
 const FILE_MAX: usize = 64 << 10;
 const SERVER_KEY: &str = "server key";
 
-/// Why the record cannot be used.
+/// Error from reading or writing the record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     #[error("failed to read or write {}", path.display())]
@@ -51,15 +51,15 @@ pub enum RecordError {
     Key(#[from] TlsError),
 }
 
-/// The stored form.
+/// The contents of the identity file.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Our Raft id.
+    /// This server's Raft id.
     pub server: u64,
     pub cluster: Cluster,
-    /// PKCS#8, sealed.
+    /// This server's private key in PKCS#8, sealed.
     key_sealed: Vec<u8>,
-    /// The servers of the cluster as last seen, ourselves included.
+    /// The last known servers of the cluster, including this one.
     pub servers: Vec<ServerRow>,
 }
 
@@ -69,7 +69,7 @@ impl Record {
         Record { server, cluster: Cluster { rest: None, ..cluster }, key_sealed, servers }
     }
 
-    /// The record of this data directory; `None` when this server has neither founded nor joined a cluster.
+    /// Loads the record. Returns `None` if this server has neither created nor joined a cluster.
     pub fn load(data_dir: &Path) -> Result<Option<Self>, RecordError> {
         let path = data_dir.join(FILE);
         match read(&path)? {
@@ -78,19 +78,19 @@ impl Record {
         }
     }
 
-    /// Durable when it returns.
+    /// Writes the record. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RecordError> {
         let path = data_dir.join(FILE);
         let bounded = Record { servers: self.servers.iter().take(SERVERS_MAX).cloned().collect(), ..self.clone() };
         files::write_private(&path, &codec::envelope(KIND, VERSION, &bounded)).map_err(|source| RecordError::Io { path, source })
     }
 
-    /// The same record, its secrets sealed with another root key.
+    /// Returns the record with its secrets sealed with another root key.
     pub fn resealed(&self, key: &Key, root: &RootKey, env: &Env) -> Self {
         Record::new(self.server, self.cluster.clone(), key, self.servers.clone(), root, env)
     }
 
-    /// The same server in the cluster as it is now.
+    /// Returns the record with new cluster details and servers.
     pub fn updated(&self, cluster: Cluster, servers: Vec<ServerRow>) -> Self {
         Record { server: self.server, cluster, key_sealed: self.key_sealed.clone(), servers }
     }
@@ -101,7 +101,8 @@ impl Record {
     }
 }
 
-/// The key a join asks with: kept until the join is done, so that asking again burns no second use of the token.
+/// Returns the key for a join request. The key is kept until the join completes, so that a retry does not consume
+/// another use of the token.
 pub fn pending_key(data_dir: &Path) -> Result<Key, RecordError> {
     let path = data_dir.join(PENDING);
     if let Some(bytes) = read(&path)? {
@@ -115,9 +116,9 @@ pub fn pending_key(data_dir: &Path) -> Result<Key, RecordError> {
     Ok(key)
 }
 
-/// The join is done and its key is in the record.
+/// Deletes the pending key once it is stored in the record.
 pub fn forget_pending(data_dir: &Path) {
-    // A file left behind is read by nobody: there is a record now.
+    // A leftover file is harmless: it is not read once the record exists.
     let _ = std::fs::remove_file(data_dir.join(PENDING));
 }
 

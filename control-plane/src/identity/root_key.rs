@@ -1,8 +1,8 @@
-//! The root key: seals the CA's private key, which is in replicated state, so that a copied log,
-//! snapshot or backup holds no usable key.
+//! The root key. It seals the CA's private key in the replicated state, so that a copy of the log, a snapshot or a
+//! backup contains no usable key.
 //!
-//! It is a file beside the data, 0600, never in the log, in snapshots or in exports. That protects
-//! backups and disks of other hosts; it does not protect against whoever is root on a server.
+//! It is a file with mode 0600 in the data directory, and is never written to the log, snapshots or exports. This
+//! protects backups and other hosts' disks, but not against root access on a server.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,24 +17,25 @@ use super::root_lock::{self, Shut};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "root.key";
-/// Beginning of the names of files with keys that may take its place; the fingerprint follows.
+/// File name prefix of staged keys, which may replace the current one. The fingerprint follows.
 const NEXT: &str = "root.key.next-";
-/// The key before, beside it: what was exported and archived under it is restored with it.
+/// File name of the previous key, which is needed to restore exports and archives made with it.
 pub const RETIRED: &str = "root.key.retired";
-/// Keys kept that may take its place. Each attempt to replace it leaves one.
+/// Maximum number of staged keys. Each rotation attempt leaves one.
 const NEXT_MAX: usize = 8;
-/// What tells a root key from others. A secret of its own stands behind it, so that it says nothing of the key.
+/// Length of a root key's fingerprint. The fingerprint comes from a derived secret, so it reveals nothing about the
+/// key.
 pub const FINGERPRINT_BYTES: usize = 16;
 
 const HEAD: &str = "optimus-root-key-1:";
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
-/// First byte of what [`RootKey::seal`] gives.
+/// Format version: the first byte of the output of [`RootKey::seal`].
 const FORMAT: u8 = 1;
-/// Longest key file, in bytes.
+/// Maximum size of a key file in bytes.
 pub const FILE_MAX: usize = 256;
 
-/// Why the root key, or what it sealed, cannot be opened.
+/// Error from loading the root key or unsealing data with it.
 #[derive(Debug, thiserror::Error)]
 pub enum RootKeyError {
     #[error("failed to read or write the root key {}", path.display())]
@@ -57,7 +58,7 @@ pub enum RootKeyError {
     Wrong { what: &'static str },
 }
 
-/// 32 random bytes.
+/// A symmetric key of 32 random bytes.
 #[derive(Clone)]
 pub struct RootKey(Zeroizing<[u8; KEY_BYTES]>);
 
@@ -68,7 +69,7 @@ impl std::fmt::Debug for RootKey {
 }
 
 impl RootKey {
-    /// Reads the key of this data directory; `None` when there is none yet.
+    /// Reads the data directory's key. Returns `None` if there is none yet.
     pub fn open(data_dir: &Path) -> Result<Option<Self>, RootKeyError> {
         let path = data_dir.join(FILE);
         let io = |source| RootKeyError::Io { path: path.clone(), source };
@@ -87,7 +88,7 @@ impl RootKey {
         Ok(Some(key))
     }
 
-    /// The key before is locked as well, if there is one.
+    /// Locks the retired key with the passphrase too, if there is one.
     fn lock_retired(data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(RETIRED);
         let io = |source| RootKeyError::Io { path: path.clone(), source };
@@ -101,21 +102,21 @@ impl RootKey {
         }
     }
 
-    /// Another key. It is nowhere yet.
+    /// Generates a new key without storing it.
     pub fn generate(env: &Env) -> Self {
         let mut key = Zeroizing::new([0u8; KEY_BYTES]);
         env.entropy.fill(key.as_mut_slice());
         RootKey(key)
     }
 
-    /// Makes the key of this data directory. Durable before it is used.
+    /// Generates the data directory's key and stores it durably.
     pub fn create(data_dir: &Path, env: &Env) -> Result<Self, RootKeyError> {
         let key = Self::generate(env);
         key.store(data_dir)?;
         Ok(key)
     }
 
-    /// Takes the key handed over by the cluster this server joins. Durable when it returns.
+    /// Stores the key received from the cluster that this server is joining. Durable on return.
     pub fn adopt(data_dir: &Path, text: &[u8]) -> Result<Self, RootKeyError> {
         let path = data_dir.join(FILE);
         let key = parse(text).ok_or_else(|| RootKeyError::Malformed { path: path.clone() })?;
@@ -127,13 +128,13 @@ impl RootKey {
         Ok(key)
     }
 
-    /// Writes the key as that of a data directory. Durable when this returns.
+    /// Writes this key as the data directory's key. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(FILE);
         files::write_private(&path, root_lock::file_text(self).as_bytes()).map_err(|source| RootKeyError::Io { path, source })
     }
 
-    /// Keeps the key as one that may take the place of that of the data directory. Durable when this returns.
+    /// Stages this key as a possible replacement of the data directory's key. Durable on return.
     pub fn store_next(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(self.next_name());
         let io = |source| RootKeyError::Io { path: path.clone(), source };
@@ -148,7 +149,8 @@ impl RootKey {
         files::write_private(&path, root_lock::file_text(self).as_bytes()).map_err(io)
     }
 
-    /// The first of the key of this data directory and those that may take its place that `fits`.
+    /// Returns the first key that `fits`, trying the current key and then the staged ones. Falls back to the current
+    /// key.
     pub fn find(data_dir: &Path, fits: impl Fn(&RootKey) -> bool) -> Result<Option<Self>, RootKeyError> {
         let Some(key) = Self::open(data_dir)? else { return Ok(None) };
         if fits(&key) {
@@ -166,8 +168,10 @@ impl RootKey {
         Ok(Some(key))
     }
 
-    /// Puts the key in the place of that of the data directory, which is kept as [`RETIRED`]. Durable when this returns.
-    /// Those that came later stay: this server has told that it holds them, and the log may say any moment that one is in use.
+    /// Makes this the data directory's key, and keeps the previous one as [`RETIRED`]. Durable on return.
+    ///
+    /// Keys staged later are kept: this server has confirmed that it holds them, so the log may activate one at any
+    /// time.
     pub fn replace(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let io = |source| RootKeyError::Io { path: data_dir.join(FILE), source };
         if let Some(old) = Self::open(data_dir)?.filter(|old| old.0 != self.0) {
@@ -177,10 +181,10 @@ impl RootKey {
         let written = |path: &Path| path.metadata().and_then(|m| m.modified());
         let (own, held) = (data_dir.join(self.next_name()), nexts(data_dir).map_err(io)?);
         if !held.contains(&own) {
-            return Ok(()); // taken up before: all that are here came later
+            return Ok(()); // adopted earlier, so all staged keys are newer
         }
         let taken = written(&own).map_err(io)?;
-        // Itself last: cut short, this goes on at the next start.
+        // Remove this key's own staged file last, so that an interrupted cleanup resumes at the next start.
         for path in held.iter().filter(|path| **path != own).chain([&own]) {
             if written(path).map_err(io)? <= taken {
                 std::fs::remove_file(path).map_err(io)?;
@@ -189,17 +193,17 @@ impl RootKey {
         Ok(())
     }
 
-    /// The key itself, to be sealed with another one.
+    /// The raw key, for sealing with another key.
     pub(super) fn bytes(&self) -> &[u8] {
         &*self.0
     }
 
-    /// What [`bytes`](Self::bytes) gave.
+    /// The inverse of [`bytes`](Self::bytes).
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(Zeroizing::new(bytes.try_into().ok()?)))
     }
 
-    /// Tells this key from others, and nothing of it.
+    /// Identifies this key without revealing it.
     pub fn fingerprint(&self) -> Vec<u8> {
         self.derive("fingerprint")[..FINGERPRINT_BYTES].to_vec()
     }
@@ -208,9 +212,9 @@ impl RootKey {
         self.fingerprint().iter().fold(NEXT.to_owned(), |name, byte| format!("{name}{byte:02x}"))
     }
 
-    /// The content of a key file.
+    /// Encodes the key in the unlocked file format.
     pub fn to_text(&self) -> Zeroizing<String> {
-        let mut text = Zeroizing::new(String::with_capacity(FILE_MAX)); // never grows: no copy is left behind
+        let mut text = Zeroizing::new(String::with_capacity(FILE_MAX)); // never reallocates, so no copy is left in memory
         text.push_str(HEAD);
         for byte in self.0.iter() {
             text.push_str(&format!("{byte:02x}"));
@@ -219,12 +223,12 @@ impl RootKey {
         text
     }
 
-    /// Reads the content of a key file, wherever it was kept; `None` when it is none.
+    /// Parses the contents of a key file, locked or not. Returns `None` if that fails.
     pub fn from_text(text: &[u8]) -> Option<Self> {
         if root_lock::is_locked(text) { root_lock::open(text).ok() } else { parse(text) }
     }
 
-    /// Encrypts `plain`; it opens again only for the same `what` and `context`.
+    /// Encrypts `plain`. Unsealing requires the same `what` and `context`.
     pub fn seal(&self, plain: &[u8], what: &'static str, context: &[u8], env: &Env) -> Vec<u8> {
         let mut nonce = [0u8; NONCE_BYTES];
         env.entropy.fill(&mut nonce);
@@ -244,7 +248,7 @@ impl RootKey {
         self.cipher().decrypt(&XNonce::from(*nonce), Payload { msg: body, aad: &aad }).map(Zeroizing::new).map_err(|_| wrong())
     }
 
-    /// A secret of its own for `purpose`, which tells nothing of this key.
+    /// Derives an independent secret for `purpose` that reveals nothing about this key.
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("optimus root key 1");
         hasher.update(&*self.0).update(purpose.as_bytes());
@@ -256,7 +260,7 @@ impl RootKey {
     }
 }
 
-/// Files with keys that may take the place of the one in use.
+/// Lists the files of staged keys.
 fn nexts(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(data_dir)? {
@@ -273,7 +277,7 @@ fn aad(what: &str, context: &[u8]) -> Vec<u8> {
     [what.as_bytes(), &[0], context].concat()
 }
 
-/// The content of a key file of this host, locked or not.
+/// Decodes one of this host's key files, locked or not.
 fn read(text: &[u8], path: &Path) -> Result<RootKey, RootKeyError> {
     let path = path.to_owned();
     if !root_lock::is_locked(text) {
@@ -294,7 +298,7 @@ fn parse(text: &[u8]) -> Option<RootKey> {
     for (byte, digits) in key.iter_mut().zip(hex.as_bytes().chunks(2)) {
         *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
     }
-    // An all-zero key is a file that was allocated and never written.
+    // An all-zero key comes from a file that was allocated but never written.
     key.iter().any(|b| *b != 0).then_some(RootKey(key))
 }
 
@@ -338,7 +342,7 @@ mod tests {
         assert_eq!(RootKey::find(dir.path(), |key| key.0 == old.0).unwrap().unwrap().0, old.0);
         let found = RootKey::find(dir.path(), is_newest).unwrap().unwrap();
         found.replace(dir.path()).unwrap();
-        found.replace(dir.path()).unwrap(); // after a crash
+        found.replace(dir.path()).unwrap(); // repeated after a crash
         assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, newest.0);
         assert_eq!(parse(&std::fs::read(dir.path().join(RETIRED)).unwrap()).unwrap().0, old.0);
         assert!(super::nexts(dir.path()).unwrap().is_empty());
@@ -354,7 +358,7 @@ mod tests {
         file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
         second.store_next(dir.path()).unwrap();
         for _ in 0..2 {
-            first.replace(dir.path()).unwrap(); // the second time at a start
+            first.replace(dir.path()).unwrap(); // the second call simulates a restart
             assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, first.0);
             assert_eq!(RootKey::find(dir.path(), |key| key.0 == second.0).unwrap().unwrap().0, second.0);
         }

@@ -1,9 +1,10 @@
-//! The root key's file, locked with a passphrase that is nowhere on this host's disks.
+//! Encrypts the root key file with a passphrase that is not stored on this host's disks.
 //!
 //! ```text
-//! passphrase (typed, or what a program prints) --argon2id, salt--> key --seals--> root key, in the file
+//! passphrase (typed, or a program's output) --argon2id, salt--> key --seals--> root key, in the file
 //! ```
-//! Without a passphrase the file holds the key itself. A server that is given one for the first time locks the file it has.
+//! Without a passphrase, the file holds the plain key. A server that is given a passphrase for the first time locks its
+//! existing file.
 
 use std::fmt::Write as _;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -17,41 +18,42 @@ use super::root_key::RootKey;
 
 const HEAD: &str = "optimus-root-key-locked-1:";
 const SALT_BYTES: usize = 16;
-/// A person's passphrase is tried by whoever has the file: each try costs this much memory and some hundred milliseconds.
+/// Argon2 cost. An attacker with the file can guess passphrases offline, so each guess costs this much memory and a few
+/// hundred milliseconds.
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const SEALED: &str = "root key's file";
 
-/// Shortest passphrase, in bytes.
+/// Minimum passphrase length in bytes.
 pub const PASSPHRASE_MIN: usize = 12;
-/// Longest.
+/// Maximum passphrase length in bytes.
 pub const PASSPHRASE_MAX: usize = 4096;
 
-/// What opens the files, and the last key that was made of it with its salt.
+/// The passphrase, and a cache of the last key derived from it with its salt.
 struct Lock {
     passphrase: Zeroizing<String>,
     made: Mutex<Option<([u8; SALT_BYTES], RootKey)>>,
 }
 
-/// One process has one: it is said when the process starts, before any key is read.
+/// The process-wide passphrase, set at startup before any key is read.
 static LOCK: OnceLock<Lock> = OnceLock::new();
 
-/// Locks and opens the files of root keys with this passphrase from now on.
+/// Sets the passphrase that locks and unlocks root key files from now on.
 ///
 /// # Errors
-/// When it is too short to be one, or too long.
+/// Fails if the passphrase is too short or too long.
 pub fn set(passphrase: Zeroizing<String>) -> Result<(), String> {
     if !(PASSPHRASE_MIN..=PASSPHRASE_MAX).contains(&passphrase.len()) {
         return Err(format!("a passphrase has {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, not {}", passphrase.len()));
     }
-    let _ = LOCK.set(Lock::of(passphrase)); // the first one stays
+    let _ = LOCK.set(Lock::of(passphrase)); // only the first call has an effect
     Ok(())
 }
 
-/// Why a locked text does not open.
+/// The reason that a locked key file cannot be unlocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shut {
-    /// There is no passphrase.
+    /// No passphrase is set.
     NoPassphrase,
     Wrong,
 }
@@ -64,7 +66,7 @@ pub(super) fn is_set() -> bool {
     LOCK.get().is_some()
 }
 
-/// The text of a key's file: locked, if there is a passphrase.
+/// Encodes a key for its file, locked if a passphrase is set.
 pub(super) fn file_text(key: &RootKey) -> Zeroizing<String> {
     match LOCK.get() {
         Some(lock) => Zeroizing::new(lock.close(key, &HostEnv::new())),
@@ -72,7 +74,7 @@ pub(super) fn file_text(key: &RootKey) -> Zeroizing<String> {
     }
 }
 
-/// Opens what [`file_text`] locked.
+/// Unlocks the output of [`file_text`].
 pub(super) fn open(text: &[u8]) -> Result<RootKey, Shut> {
     LOCK.get().ok_or(Shut::NoPassphrase)?.open(text).ok_or(Shut::Wrong)
 }

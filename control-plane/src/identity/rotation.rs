@@ -1,9 +1,9 @@
-//! The identity follows the replicated state: which CAs are trusted, which one signs, and who the servers are.
+//! Keeps the identity in sync with the replicated state: the trusted CAs, the signing CA and the list of servers.
 //!
 //! ```text
-//! state changed -> record on disk -> roots of every listener and dialler -> own certificate -> MemberCa: "I trust it now"
+//! state changed -> record on disk -> roots of every listener and dialer -> own certificate -> MemberCa (acknowledgement)
 //! ```
-//! In this order, so that what a server has told it trusts is still trusted after a crash.
+//! This order ensures that a CA that the server has acknowledged is still trusted after a crash.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use optimus_core::state::Rewrap;
 
 use super::*;
 
-/// Pause before a step that failed is tried again.
+/// Pause before retrying a failed step.
 const RETRY: Duration = Duration::from_millis(500);
-/// Longest wait for a proposal; it is made again if need be.
+/// Timeout for a proposal, which is retried if necessary.
 const TELL_WITHIN: Duration = Duration::from_secs(5);
 
 impl Identity {
-    /// Follows the replicated state and keeps this server's certificate fresh, until `shutdown`.
+    /// Follows the replicated state and renews this server's certificate, until `shutdown`.
     pub async fn run(&self, store: Store, shutdown: CancellationToken) {
         let clock = self.env.clock.clone();
         let mut applied = store.applied();
@@ -29,7 +29,7 @@ impl Identity {
             applied.mark_unchanged();
             let state = store.state();
             let mut wait = look.saturating_sub(clock.monotonic());
-            // Comparing the tables' roots first: nearly every change is about something else.
+            // Compare by pointer first, because most state changes are unrelated.
             if seen.as_ref().is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster) {
                 let followed = tokio::select! {
                     () = shutdown.cancelled() => return,
@@ -54,7 +54,7 @@ impl Identity {
         }
     }
 
-    /// One look at a changed state; false when it has to be repeated.
+    /// Handles a state change. Returns false if it must be retried.
     async fn follow(&self, store: &Store, state: &State) -> bool {
         if let Err(error) = self.members.update(state) {
             tracing::error!(error = %Chain(&error), "failed to store the list of servers; trying again");
@@ -68,15 +68,16 @@ impl Identity {
         self.tell(store, state).await
     }
 
-    /// Trusts and signs as `cluster` says, unless this server knows better already; tells whether that was news.
+    /// Adopts the trusted and signing CAs of `cluster`, unless this server's are at least as new. Returns whether
+    /// anything changed.
     pub fn adopt(&self, cluster: &Cluster) -> Result<bool, IdentityError> {
         let held = self.authority();
         if cluster.ca_progress() <= held.of.ca_progress() {
-            return Ok(false); // as before, or still being replayed
+            return Ok(false); // unchanged, or the log is still being replayed
         }
         let root = self.root_of(cluster)?;
         let fresh = Authority::open(cluster, &root)?;
-        // Trust first: with the certificate of a new CA others may answer at once with theirs.
+        // Update the trust store first: peers that see a certificate from the new CA may immediately present theirs.
         self.roots.replace(&cluster.roots())?;
         let own = certify(&fresh, &self.key, self.server, &self.names, &self.env)?;
         self.certificate.replace(own);
@@ -85,7 +86,8 @@ impl Identity {
         Ok(true)
     }
 
-    /// The root key that opens `cluster`: the one held, or one that this server is about to take up.
+    /// Returns the root key that unseals `cluster`: the current key, or a staged one that this server is about to
+    /// adopt.
     pub(super) fn root_for(&self, cluster: &Cluster) -> Result<RootKey, RootKeyError> {
         let fits = |key: &RootKey| check_root_key(cluster, key).is_ok();
         let held = self.root();
@@ -97,8 +99,8 @@ impl Identity {
         Ok(next)
     }
 
-    /// The same. One that other servers and this one agreed on takes the place of the one held: first the record is sealed
-    /// with it, then it is the data directory's.
+    /// Like [`Self::root_for`], but also makes a staged key the current one. The record is resealed first, and then the
+    /// data directory's key is replaced.
     fn root_of(&self, cluster: &Cluster) -> Result<RootKey, IdentityError> {
         let next = self.root_for(cluster)?;
         if next.bytes() == self.root().bytes() {
@@ -111,7 +113,7 @@ impl Identity {
         Ok(next)
     }
 
-    /// Keeps a root key that may come into use. Durable when this returns; gives its fingerprint.
+    /// Stages a root key that may be activated, and returns its fingerprint. Durable on return.
     pub fn hold_root_key(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
         let malformed = || RootKeyError::Malformed { path: self.data_dir.clone() };
         let key = RootKey::from_text(text).ok_or_else(malformed)?;
@@ -119,7 +121,8 @@ impl Identity {
         Ok(key.fingerprint())
     }
 
-    /// Another root key, held by this server, and the command that brings it into use once `holders` hold it.
+    /// Generates and stages a new root key. Returns it with the command that activates it once all `holders` have
+    /// staged it.
     pub fn next_root_key(&self, state: &State) -> Result<(RootKey, Rewrap), IdentityError> {
         let next = RootKey::generate(&self.env);
         next.store_next(&self.data_dir)?;
@@ -137,13 +140,13 @@ impl Identity {
         Ok((next, rewrap))
     }
 
-    /// Numbers of the newest CA this server trusts and of the one that signed its certificate.
+    /// Returns the numbers of the newest CA that this server trusts and of the CA that signed its certificate.
     pub fn ca_numbers(&self) -> (u32, u32) {
         let held = self.authority();
         (held.of.trusted().1, held.of.authorities.signing)
     }
 
-    /// Lets the cluster know what this server trusts, if that is not what the state says.
+    /// Records this server's CA numbers in the state if they differ. Returns false if it must be retried.
     async fn tell(&self, store: &Store, state: &State) -> bool {
         let (trusted, signer) = self.ca_numbers();
         let Some(row) = state.servers.get(&self.server) else { return true };
@@ -168,8 +171,8 @@ impl Identity {
         }
     }
 
-    /// The command that announces a new CA. Its key exists only sealed from here on: with the root key of `state`, which this
-    /// server may be about to take up.
+    /// Builds the command that announces a new CA. Its private key leaves this function only in sealed form. It is
+    /// sealed with the root key of `state`, which this server may not have adopted yet.
     pub fn next_ca(&self, state: &State, overlap: Span) -> Result<Command, IdentityError> {
         let held = self.authority();
         let cluster = state.cluster.as_ref().unwrap_or(&held.of);
@@ -210,7 +213,7 @@ mod tests {
         let cluster = cluster.clone();
         assert!(before.root_key_text(&cluster).is_none(), "nobody is let in with the old key any more");
 
-        // The power fails when the record has the new state, and nothing else is done.
+        // Simulate a power failure right after the record is updated.
         let row = ServerRow {
             id: 1,
             name: "s".into(),
@@ -232,7 +235,7 @@ mod tests {
         assert_eq!(after.key_fingerprint(), before.key_fingerprint(), "it is the same server");
         assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().to_text(), next.to_text());
 
-        // Once more, to its end; then a state that is still being replayed, and a start.
+        // Rotate again to completion, then apply an older state and restart.
         let (third, rewrap) = after.next_root_key(&State::default()).unwrap();
         let mut newer = cluster.clone();
         newer.ca_key_sealed = rewrap.ca_key_sealed;

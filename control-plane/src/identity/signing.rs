@@ -1,5 +1,5 @@
-//! What log-ins need of the root key: it seals the keys that access tokens are signed with, tells the next refresh token, and
-//! proves that a log-in was begun here.
+//! Root key operations for authentication: sealing the keys that sign access tokens, deriving the next refresh token,
+//! and proving that a login started in this cluster.
 
 use optimus_core::state::access::SigningKey;
 use zeroize::Zeroizing;
@@ -8,16 +8,16 @@ use super::Identity;
 
 const SIGNING: &str = "signing key";
 
-/// The part of the identity that log-ins stand on.
+/// The cryptographic operations that logins need from the identity.
 pub trait TokenBox: Send + Sync + 'static {
-    /// The seed of the signing key `id`, sealed.
+    /// Seals the seed of signing key `id`.
     fn seal_seed(&self, id: &str, seed: &[u8]) -> Vec<u8>;
-    /// The seed again; `None` if it was sealed with another root key.
+    /// Unseals a seed. Returns `None` if it was sealed with another root key.
     fn open_seed(&self, key: &SigningKey) -> Option<Zeroizing<Vec<u8>>>;
-    /// The secret that takes the place of `presented`: the same on every server and at each try, so that an answer that was
-    /// lost can be given again without being stored.
+    /// Derives the refresh secret that replaces `presented`. The result is the same on every server and every attempt,
+    /// so a lost response can be repeated without storing it.
     fn next_secret(&self, presented: &[u8]) -> [u8; 32];
-    /// What only servers of this cluster can make of something, each the same; another for each use.
+    /// Computes a keyed hash that only this cluster's servers can produce. Each purpose `what` has its own key.
     fn derive(&self, what: &str, of: &[u8]) -> [u8; 32];
 }
 

@@ -1,9 +1,10 @@
-//! Sealing secrets: each environment has a key, which is in the replicated state, sealed with the root key.
+//! Envelope encryption of secrets. Each environment has a key, which is stored in the replicated state and sealed with
+//! the root key.
 //!
 //! ```text
 //! root key (a file on each server) --seals--> key of shop/prod (replicated) --seals--> DATABASE_URL, version 3 (replicated)
 //! ```
-//! So another root key needs no secret sealed anew, and one environment's key opens nothing of another.
+//! Rotating the root key therefore reseals no secrets, and one environment's key cannot decrypt another's secrets.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -17,26 +18,28 @@ use super::root_key::{RootKey, RootKeyError};
 
 const VAULT: &str = "key of an environment";
 const SECRET: &str = "secret";
-/// Most keys of environments kept open.
+/// Maximum number of cached environment keys.
 const OPENED_MAX: usize = 1024;
 
-/// Seals and opens secrets. Nothing of a value is in an error.
+/// Seals and unseals secrets. Errors never contain any part of a value.
 pub trait SecretBox: Send + Sync + 'static {
-    /// `value`, sealed, and the key it is sealed with: that of the environment, or a new one.
+    /// Seals `value` with its environment's key, generating a key if there is none. Returns the ciphertext and the
+    /// sealed key.
     ///
     /// # Errors
-    /// When the root key does not open the environment's key.
+    /// Fails if the root key does not unseal the environment's key.
     fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, Vault), RootKeyError>;
-    /// The value of a version.
+    /// Unseals one version of a secret.
     ///
     /// # Errors
-    /// When it was sealed with another key, or changed.
+    /// Fails if the version was sealed with another key or has been modified.
     fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError>;
-    /// Tells two requests apart in replicated state without telling anything of what is in them.
+    /// Computes a keyed hash of a request body, so that the replicated state can tell requests apart without revealing
+    /// their contents.
     fn blind(&self, body: &[u8]) -> Vec<u8>;
 }
 
-/// Keys of environments that were opened, by their ids.
+/// Cache of unsealed environment keys, by key id.
 #[derive(Debug, Default)]
 pub(super) struct Opened(Mutex<BTreeMap<Vec<u8>, RootKey>>);
 
@@ -50,7 +53,7 @@ pub(super) fn wrap(root: &RootKey, at: &VaultKey, key: &RootKey, env: &optimus_c
 }
 
 impl Identity {
-    /// The key of an environment, in the clear.
+    /// Returns an environment's unsealed key.
     pub(super) fn vault_key(&self, state: &State, at: &VaultKey, vault: &Vault) -> Result<RootKey, RootKeyError> {
         let opened = || self.opened.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = opened().get(&vault.id) {
@@ -58,7 +61,7 @@ impl Identity {
         }
         let unseal = |root: &RootKey| root.unseal(&vault.key_sealed, VAULT, &context(at));
         let bytes = match (unseal(&self.root()), &state.cluster) {
-            // The cluster has taken up another root key, and this server is about to.
+            // The cluster has rotated the root key, and this server has not adopted the new one yet.
             (Err(_), Some(cluster)) => unseal(&self.root_for(cluster)?)?,
             (bytes, _) => bytes?,
         };
@@ -144,7 +147,7 @@ mod tests {
             let error = identity.open(&state, place, &sealed).unwrap_err().to_string();
             assert!(!error.contains("postgres"), "{error}");
         }
-        // Another root key: the same value, opened by whoever holds that key.
+        // After a root key rotation, the new key opens the same value.
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
         assert_eq!(rewrap.vaults.len(), 2);
         for (at, id, key_sealed) in rewrap.vaults {
@@ -163,7 +166,7 @@ mod tests {
         let identity = Identity::found(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
-        // The state says so, and this server has not taken it up yet.
+        // The state has the new root key, but this server has not adopted it yet.
         let cluster = state.cluster.as_mut().unwrap();
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
         cluster.authorities.root_key = rewrap.root_key;

@@ -1,12 +1,12 @@
-//! The connection to one peer: dialled when a call wants it, replaced when it breaks or falls silent.
+//! The connection to one peer. It is dialed on demand and replaced when it breaks or goes silent.
 //!
 //! ```text
-//!            a call                    connected                 broken
-//!   parked ---------> dialling ----------------------> up ----------------> parked (at once dialling, if wanted)
-//!      ^                 |  nobody calls any more       |  silent, or another address: dialled anew, the old
-//!      +-----------------+                              |  connection serves until the new one is up
+//!            a call                   connected                 broken
+//!   idle ---------> dialing ----------------------> up ----------------> idle (redials at once if in use)
+//!     ^                |  no more calls              |  silent, or new address: redial, and use the old
+//!     +----------------+                             |  connection until the new one is up
 //! ```
-//! One task dials, however many calls wait. Calls never dial; they tell the task that a connection is wanted.
+//! A single task dials, however many calls are waiting. Calls only signal to it that a connection is needed.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,25 +27,27 @@ use tokio_util::sync::CancellationToken;
 use super::wire::{self, Fault};
 use crate::raft::{Peer, PeerError, PeerRpc};
 
-/// A link nobody called over for so long is not dialled.
+/// A link that has had no calls for this long is not dialed.
 const WANTED: Duration = Duration::from_secs(2);
-/// Pause between two attempts to reach a peer that does not answer. Short, because a restarted server should be back
-/// within it, and a lost one costs only a packet each time.
+/// Pause between attempts to reach an unresponsive peer. It is short so that a restarted server is reconnected quickly;
+/// a dead one costs only a packet per attempt.
 const REDIAL: Duration = Duration::from_millis(80);
-/// First and longest pause after a peer has refused us or closed a connection without having answered.
+/// Initial and maximum backoff after a peer refuses this server or closes a connection without responding.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest handshake. Far above [`REDIAL`], so that a slow network is no lost one: attempts overlap.
+/// Handshake timeout. It is far longer than [`REDIAL_INTERVAL`], so attempts overlap and a slow network is not mistaken
+/// for a dead one.
 const ATTEMPT: Duration = Duration::from_millis(800);
-/// Most overlapping attempts.
+/// Maximum number of overlapping attempts.
 const ATTEMPTS_MAX: usize = 12;
-/// A connection on which calls stay without answer and no packet came for so long, and for two round trips, is dialled anew.
+/// A connection is replaced if calls go unanswered and no packet arrives for this long, and for at least two round
+/// trips.
 const SILENT: Duration = Duration::from_millis(100);
-/// Most addresses of one name that are tried.
+/// Maximum number of addresses tried for one name.
 const ADDRESSES_MAX: usize = 8;
 
-/// A connection with its kept streams, and whether it has proved itself: a server that refuses our certificate does so after
-/// the handshake has ended on our side.
+/// A connection and its pooled streams. `answered` records whether it has delivered a response, because a peer that
+/// rejects this server's certificate does so after the handshake has completed on this side.
 #[derive(Debug)]
 struct Live {
     connection: Connection,
@@ -56,7 +58,7 @@ struct Live {
 #[derive(Debug, Default)]
 struct State {
     live: Option<Arc<Live>>,
-    /// Grows with each refusal, and why it came.
+    /// The number of refusals so far. `reason` describes the latest one.
     refusals: u64,
     reason: String,
 }
@@ -68,22 +70,22 @@ pub(super) struct Link {
     env: Env,
     address: Mutex<Arc<str>>,
     born: Instant,
-    /// Milliseconds since `born` of the newest call.
+    /// Time of the latest call, in milliseconds since `created_at`.
     wanted: AtomicU64,
-    /// The connection should be replaced: it is silent, or leads to an address that holds no more.
+    /// The connection should be replaced, because it is silent or the peer's address has changed.
     stale: AtomicBool,
-    /// The peer was heard on a connection it dialled.
+    /// The peer has just connected to this server.
     knocked: AtomicBool,
-    /// Look again at the four above.
+    /// Wakes the link's task to recheck the four fields above.
     poke: Notify,
     state: watch::Sender<State>,
-    /// Since when no packet has come while calls wait: the moment, the connection, the packets it had then.
+    /// Start of the current silence while calls are waiting: the time, the connection's id and its packet count then.
     silence: Mutex<Option<(Instant, usize, u64)>>,
 }
 
-/// Why one attempt failed.
+/// The reason that a dial attempt failed.
 enum Failed {
-    /// No answer: it may be down, or the network slow.
+    /// No response: the peer may be down, or the network slow.
     Silent,
     Refused(String),
 }
@@ -106,7 +108,7 @@ impl Link {
         })
     }
 
-    /// One call. `ttl` covers the wait for a connection too.
+    /// Makes one call. `ttl` includes the wait for a connection.
     pub async fn call(&self, address: &str, kind: PeerRpc, body: Bytes, ttl: Duration) -> Result<Bytes, PeerError> {
         let most = wire::body_max(kind);
         if body.len() > most {
@@ -118,7 +120,7 @@ impl Link {
     }
 
     async fn answered(&self, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
-        // What Raft asks may be asked twice; whether a proposal is repeated is for its sender to decide.
+        // Raft's own requests are safe to repeat. Retrying a proposal is up to its sender.
         let mut again = matches!(kind, PeerRpc::Append | PeerRpc::Vote | PeerRpc::ReadIndex);
         loop {
             let live = self.connected().await?;
@@ -150,7 +152,7 @@ impl Link {
         }
     }
 
-    /// The connection, as soon as there is one; the reason when the peer refuses.
+    /// Waits for a connection. Fails with the reason if the peer refuses.
     async fn connected(&self) -> Result<Arc<Live>, PeerError> {
         if let Some(live) = &self.state.borrow().live {
             return Ok(live.clone());
@@ -176,7 +178,7 @@ impl Link {
         }
     }
 
-    /// As QUIC measures it, while there is a connection.
+    /// Returns QUIC's round-trip estimate, if there is a connection.
     pub fn round_trip(&self) -> Option<Duration> {
         self.state.borrow().live.as_ref().map(|live| live.connection.rtt())
     }
@@ -209,7 +211,8 @@ impl Link {
         }
     }
 
-    /// A call was given up. One alone may be slow work at the peer; but a peer that is there acknowledges packets.
+    /// Records an abandoned call. One such call may only mean slow work at the peer, but a live peer still acknowledges
+    /// packets.
     fn unanswered(&self, live: &Live) {
         let (id, packets) = (live.connection.stable_id(), live.connection.stats().udp_rx.datagrams);
         let now = Instant::now();
@@ -225,7 +228,7 @@ impl Link {
         }
     }
 
-    /// Keeps the connection until `stop`; then closes it.
+    /// Maintains the connection until `stop`, then closes it.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -271,7 +274,7 @@ impl Link {
         let mut old = None;
         self.state.send_modify(|state| old = state.live.replace(fresh));
         if let Some(old) = old {
-            // Calls that wait on it fail now, and those that may are sent again on the new one.
+            // Calls waiting on the old connection fail now, and idempotent ones are retried on the new one.
             old.connection.close(VarInt::from_u32(close::REPLACED), b"replaced by a newer connection");
         }
     }
@@ -305,7 +308,8 @@ impl Link {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Dials until connected; `None` once nobody wants it. A refusal makes the pauses longer, a knock ends them.
+    /// Dials until connected, or returns `None` once the link is idle. Refusals increase the backoff, and an incoming
+    /// connection from the peer resets it.
     async fn dial(&self, refusals: &mut u32) -> Option<Connection> {
         let mut flying = FuturesUnordered::new();
         let mut started = 0;
@@ -360,7 +364,7 @@ impl Link {
         timeout(ATTEMPT, connect).await.unwrap_or(Err(Failed::Silent))
     }
 
-    /// The address to try in attempt `number`: those of a name take turns.
+    /// Resolves the address for attempt `number`, rotating through the addresses of the name.
     async fn resolve(&self, address: &str, number: usize) -> Result<SocketAddr, String> {
         let all_families = self.endpoint.local_addr().is_ok_and(|a| a.is_ipv6());
         let found = tokio::net::lookup_host(address).await.map_err(|e| format!("{address}: {e}"))?;
@@ -372,7 +376,8 @@ impl Link {
     }
 }
 
-/// A call on its way; dropped without an answer, it counts towards silence, whoever gave it up.
+/// Guard for a call in flight. If it is dropped without a response, for whatever reason, the call counts towards
+/// silence.
 struct Waiting<'a> {
     link: &'a Link,
     live: &'a Live,

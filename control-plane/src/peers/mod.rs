@@ -1,14 +1,15 @@
-//! Servers calling each other: [`PeerTransport`] over QUIC with mTLS, on the port agents use ([`ALPN_RAFT`] tells them apart).
+//! Server-to-server RPC: [`PeerTransport`] over QUIC with mTLS. It shares the agents' port and is selected by
+//! [`ALPN_RAFT`].
 //!
 //! ```text
-//! RaftNode --> QuicPeers::call --> link (one connection a peer, dialled when first wanted, redialled when it falls silent)
-//!                                    |  kind, length, body / status, length, body: on a stream of its own, or on one kept for appends
-//! RaftNode <-- PeerHandler <-- serve (certificate checked before the first byte, membership at every call)
+//! RaftNode --> QuicPeers::call --> link (one connection per peer, dialed on first use, redialed when it goes silent)
+//!                                    |  kind, length, body / status, length, body: on a new stream, or a reused one for appends
+//! RaftNode <-- PeerHandler <-- serve (certificate checked before the first byte, membership on every call)
 //! ```
-//! Each direction has a connection of its own, so neither side has to agree with the other on who dials. A large body
-//! never delays a small one: a stream has one call at a time, streams have priorities, and the send window holds them all.
+//! Each direction has its own connection, so peers need not agree on who dials. A large body never delays a small one:
+//! a stream carries one call at a time, streams have priorities, and the send window fits them all.
 //!
-//! What this never does: decide what a request means, or repeat one whose effect might differ the second time.
+//! This module never interprets a request, and never retries one that is not idempotent.
 
 mod link;
 mod serve;
@@ -42,21 +43,21 @@ pub(crate) use serve::refuse;
 pub use serve::{PeerServe, PeerServer};
 pub use wire::{BODY_MAX, PART_MAX};
 
-/// Most servers called by one. A cluster has five, and a few more while it changes.
+/// Maximum number of peers that one server calls. A cluster has five servers, and a few more during membership changes.
 pub const LINKS_MAX: usize = 32;
-/// Longest wait at the end for connections to say good-bye.
+/// How long shutdown waits for connections to close.
 const CLOSE_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Who this server is to the others, and whom it believes.
+/// This server's credentials, and the peers that it trusts.
 #[derive(Clone)]
 pub struct PeerSettings {
     pub cluster: ClusterId,
-    /// This server's number.
+    /// This server's id.
     pub server: u64,
     pub roots: Arc<Roots>,
-    /// This server's certificate, asked for at each handshake, so that renewals are followed.
+    /// This server's certificate. It is resolved at each handshake, so renewals take effect.
     pub certificate: Arc<dyn ResolvesClientCert>,
-    /// The members.
+    /// The pinned keys of the members.
     pub pins: Arc<dyn PinnedKeys>,
     pub env: Env,
 }
@@ -67,7 +68,7 @@ impl fmt::Debug for PeerSettings {
     }
 }
 
-/// Why a peer cannot be dialled at all.
+/// Error from preparing the configuration for dialing a peer.
 #[derive(Debug, thiserror::Error)]
 enum LinkError {
     #[error("failed to prepare TLS")]
@@ -76,11 +77,11 @@ enum LinkError {
     Quic(#[from] SetupError),
 }
 
-/// The way to the other servers.
+/// The QUIC transport to the other servers.
 pub struct QuicPeers {
     settings: PeerSettings,
     endpoint: Endpoint,
-    /// Where links are made, so that their connections are driven there, whoever makes the first call.
+    /// The runtime on which links are created and driven, regardless of which task makes the first call.
     home: Handle,
     links: Mutex<BTreeMap<u64, (Arc<Link>, CancellationToken)>>,
     tasks: TaskTracker,
@@ -94,16 +95,16 @@ impl fmt::Debug for QuicPeers {
 }
 
 impl QuicPeers {
-    /// Dials from a UDP socket of its own, on the caller's runtime. The port agents connect to would do, but then a storm
-    /// of agents could push the answers of peers out of its receive buffer, and one task would read for both.
+    /// Creates a transport with its own UDP socket, on the caller's runtime. Sharing the agents' socket would let a
+    /// flood of agent traffic push peers' responses out of the receive buffer, and one task would read for both.
     ///
     /// # Errors
-    /// [`SetupError::Bind`] when the host gives no socket.
+    /// [`SetupError::Bind`] if the socket cannot be bound.
     pub fn new(settings: PeerSettings) -> Result<Arc<Self>, SetupError> {
         Ok(Self::on(settings, transport::client_endpoint()?))
     }
 
-    /// Dials from `endpoint`.
+    /// Creates a transport that dials from `endpoint`.
     pub fn on(settings: PeerSettings, endpoint: Endpoint) -> Arc<Self> {
         let (links, tasks, stop) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
         Arc::new(QuicPeers { settings, endpoint, home: Handle::current(), links, tasks, stop })
@@ -122,7 +123,7 @@ impl QuicPeers {
         if self.stop.is_cancelled() {
             return unreachable("this server is stopping".to_owned());
         }
-        // A new peer is the moment to forget those that were removed.
+        // Drop the links to removed members whenever a new link is created.
         let pins = &self.settings.pins;
         links.retain(|id, (_, stop)| {
             let member = pins.key_of(*id).is_some();
@@ -152,7 +153,7 @@ impl QuicPeers {
         Ok(transport::peer_config(tls)?)
     }
 
-    /// Server `id` has just connected to this one: if it is being dialled, it will answer now.
+    /// Notes that server `id` has just connected to this one, so a pending dial to it can be retried immediately.
     pub fn knocked(&self, id: u64) {
         if let Some((link, _)) = self.links().get(&id) {
             link.knocked();
@@ -167,11 +168,11 @@ impl QuicPeers {
         self.links().clear();
     }
 
-    /// [`close`](Self::close), and the UDP socket with it. Not for one that is shared.
+    /// Like [`close`](Self::close), but also closes the UDP socket. Do not use with a shared endpoint.
     pub async fn close_endpoint(&self) {
         self.close().await;
         self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, self.endpoint.wait_idle()).await; // the peers notice anyway, later
+        let _ = tokio::time::timeout(CLOSE_PATIENCE, self.endpoint.wait_idle()).await; // on timeout, the peers notice later
     }
 }
 

@@ -1,4 +1,4 @@
-//! The called side: who is it, may it still call, and one task a stream.
+//! The server side of peer RPC: authenticates the caller, checks its membership and runs one task per stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -19,28 +19,29 @@ use super::wire::{self, BODY_MAX, Fault, PART_MAX};
 use super::{PeerSettings, QuicPeers};
 use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 
-/// Connections of one peer. It uses one; while it redials there may be more, and the oldest is closed.
+/// Maximum number of connections per peer. A peer uses one, but may have more while it redials. The oldest is closed
+/// first.
 const CONNECTIONS_MAX: usize = 4;
-/// Longest wait for the rest of a request.
+/// Timeout for reading the rest of a request.
 const BODY_PATIENCE: Duration = Duration::from_secs(30);
-/// A body longer than this takes its length out of [`LARGE_TOTAL`] until the request is answered.
+/// A larger body counts against [`LARGE_BODY_BUDGET_KIB`] until its request is handled.
 const LARGE: usize = 256 << 10;
-/// Bytes of long bodies held at once for one connection, in KiB; further ones wait.
+/// Total size of the large bodies held at once per connection, in KiB. Further ones wait.
 const LARGE_TOTAL: usize = 2 * BODY_MAX / 1024;
 
-/// Serves connections of other servers.
+/// Serves connections from other servers.
 pub trait PeerServe: Send + Sync + 'static {
-    /// Serves one accepted connection with ALPN `optimus-raft/1` to its end.
+    /// Serves an accepted connection with ALPN `optimus-raft/1` until it closes.
     fn serve(&self, connection: Connection) -> BoxFuture<'static, ()>;
 
-    /// The members, for the check of certificates in the handshake.
+    /// The members' pinned keys, for verifying certificates in the handshake.
     fn pins(&self) -> Arc<dyn PinnedKeys>;
 
-    /// The number of the member at the other end, or why it is none.
+    /// Returns the id of the member at the other end, or the reason that it is not a member.
     fn identify(&self, connection: &Connection) -> Result<u64, String>;
 }
 
-/// A node answers its peers itself.
+/// A Raft node handles its peers' requests itself.
 impl<M: Machine> PeerHandler for RaftNode<M> {
     fn handle(&self, from: u64, kind: PeerRpc, body: bytes::Bytes) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let node = self.clone();
@@ -70,7 +71,7 @@ impl fmt::Debug for PeerServer {
 }
 
 impl PeerServer {
-    /// `handler` answers the requests, on the caller's runtime. `peers`, if given, is told which peers came up.
+    /// `handler` handles the requests, on the caller's runtime. `peers`, if given, is notified when a peer connects.
     pub fn new(settings: &PeerSettings, handler: Arc<dyn PeerHandler>, peers: Option<Arc<QuicPeers>>) -> Self {
         PeerServer(Arc::new(Shared {
             cluster: settings.cluster,
@@ -84,8 +85,7 @@ impl PeerServer {
         }))
     }
 
-    /// Closes all connections of peers and waits until every request taken has been answered or has failed, at most
-    /// for `patience`; tells whether that was enough.
+    /// Closes all peer connections and waits up to `timeout` for accepted requests to finish. Returns whether they did.
     pub async fn close(&self, patience: Duration) -> bool {
         for connection in self.0.connections().values().flatten() {
             connection.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
@@ -121,7 +121,7 @@ impl Shared {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the server at the other end. The handshake has checked the certificate.
+    /// Returns the id of the server at the other end. The handshake has already verified its certificate.
     fn identify(&self, connection: &Connection) -> Result<u64, String> {
         let chain = connection.peer_identity().and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
@@ -147,7 +147,7 @@ impl Shared {
 
     async fn serve(self: Arc<Self>, connection: Connection) {
         let address = connection.remote_address();
-        // Before the first byte: who is it?
+        // Authenticate before reading the first byte.
         let from = match self.identify(&connection) {
             Ok(from) => from,
             Err(reason) => return refuse(&connection, &reason),
@@ -159,7 +159,8 @@ impl Shared {
         if let Some(peers) = &self.peers {
             peers.knocked(from);
         }
-        // A request whose caller gave up frees its stream while it is still worked on: the bound on streams is not enough.
+        // The stream limit is not enough, because an abandoned request frees its stream while it is still being
+        // handled.
         let places = Arc::new(Semaphore::new(PEER_STREAMS as usize));
         let large = Arc::new(Semaphore::new(LARGE_TOTAL));
         loop {
@@ -188,7 +189,7 @@ impl Shared {
         }
     }
 
-    /// Answers the requests of one stream, one after the other.
+    /// Serves one stream's requests in sequence.
     async fn answer(
         &self,
         from: u64,
@@ -206,7 +207,7 @@ impl Shared {
             let read = async {
                 let (number, length, rest) = wire::read_head(&mut receive, begun).await?;
                 let kind = PeerRpc::try_from(number);
-                // A kind we do not know yet gets an answer, if it is not too long.
+                // An unknown request kind gets an error response, unless it is too large.
                 let most = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
                 if length > most {
                     return Err(Fault::Violation(format!("request {number} of {length} bytes is longer than {most}")));
@@ -236,20 +237,20 @@ impl Shared {
             if last {
                 return Ok(());
             }
-            // However long the next one takes.
+            // A pooled stream may stay idle indefinitely.
             let Some(next) = wire::begin(&mut receive).await? else { return Ok(()) };
             begun = next;
         }
     }
 }
 
-/// Sends a caller away that is no member.
+/// Closes the connection of a caller that is not a member.
 pub(crate) fn refuse(connection: &Connection, reason: &str) {
     tracing::warn!(address = %connection.remote_address(), reason, "peer refused");
     connection.close(VarInt::from_u32(close::REFUSED), reason.as_bytes());
 }
 
-/// A connection in the table of those that are served; taken out at its end.
+/// Keeps a connection in the table of served connections, and removes it on drop.
 struct Entered {
     shared: Arc<Shared>,
     from: u64,
@@ -274,7 +275,7 @@ impl Entered {
 
 impl Drop for Entered {
     fn drop(&mut self) {
-        // Streams that wait for their next request would hold it, and with it the port.
+        // Close explicitly, because idle streams would otherwise keep the connection and its port alive.
         self.connection.close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");
         let mut connections = self.shared.connections();
         if let Some(held) = connections.get_mut(&self.from) {

@@ -1,11 +1,11 @@
-//! Calls on streams, one at a time on each.
+//! The wire format of peer calls. A stream carries one call at a time.
 //!
 //! ```text
-//! request:  kind   u8 | length u32 LE | body | end of stream, or the next request once this one is answered
-//! answer:   status u8 | length u32 LE | body | end of stream after the last   (body of a refusal: the reason as text)
+//! request:   kind   u8 | length u32 LE | body | end of stream, or the next request once this one is answered
+//! response:  status u8 | length u32 LE | body | end of stream after the last   (an error's body is its reason as text)
 //! ```
-//! The length stands before the body so that the reader need not wait for the end of the stream, and can tell a body
-//! that was cut off. A caller that gives up resets the stream, and never uses it again.
+//! The length prefix lets the reader proceed without waiting for the end of the stream, and detect a truncated body. A
+//! caller that gives up resets the stream and never reuses it.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -15,17 +15,17 @@ use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarI
 
 use crate::raft::{PeerError, PeerRpc};
 
-/// Longest body of a request or an answer.
+/// Maximum size of a request or response body.
 pub const BODY_MAX: usize = 64 << 20;
-/// Longest body of a part of a snapshot: 4 MiB and its envelope.
+/// Maximum body size of a snapshot chunk: 4 MiB plus its envelope.
 pub const PART_MAX: usize = (4 << 20) + (64 << 10);
-/// Longest reason in a refusal.
+/// Maximum length of the reason in an error response.
 const REASON_MAX: usize = 1 << 10;
 const HEAD: usize = 5;
-/// Room made for a body before any of it has come; beyond it the room grows with what arrives.
+/// Maximum capacity allocated for a body up front. Beyond that, the buffer grows as data arrives.
 const ROOM: usize = PART_MAX;
 
-/// Longest body of a request of `kind`.
+/// Returns the maximum body size for a request of `kind`.
 pub(super) fn body_max(kind: PeerRpc) -> usize {
     match kind {
         PeerRpc::Snapshot => PART_MAX,
@@ -40,8 +40,8 @@ pub(super) fn body_max(kind: PeerRpc) -> usize {
     }
 }
 
-/// Streams of a higher number go first where the network is the limit. Zero is quinn's default and costs no call, so it
-/// is what the frequent kinds have.
+/// Streams with a higher priority are sent first when the network is the bottleneck. The frequent kinds use zero, which
+/// is quinn's default and needs no extra call.
 fn priority(kind: PeerRpc) -> i32 {
     match kind {
         PeerRpc::Vote | PeerRpc::Transfer => 1,
@@ -52,16 +52,16 @@ fn priority(kind: PeerRpc) -> i32 {
     }
 }
 
-/// Why a call came to no answer.
+/// The reason that a call got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
-    /// The connection is gone; whether the request arrived is not known.
+    /// The connection was lost. The request may or may not have arrived.
     #[error("the connection broke")]
     Lost(#[from] ConnectionError),
-    /// The other side gave up on this stream.
+    /// The other side abandoned this stream.
     #[error("the other side gave up")]
     GivenUp,
-    /// What came breaks the protocol.
+    /// The received data violates the protocol.
     #[error("{0}")]
     Violation(String),
 }
@@ -85,10 +85,10 @@ impl From<WriteError> for Fault {
     }
 }
 
-/// Most streams of a connection that wait for their next call.
+/// Maximum number of idle streams pooled per connection.
 const KEPT_MAX: usize = 8;
 
-/// Streams of one connection whose last request was answered.
+/// A connection's idle streams, ready for reuse.
 #[derive(Debug, Default)]
 pub(super) struct Kept(Mutex<Vec<(SendStream, RecvStream)>>);
 
@@ -96,7 +96,7 @@ impl Kept {
     fn take(&self) -> Option<(SendStream, RecvStream)> {
         loop {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()?;
-            // What has come since the last answer is the end of the stream, or answers nothing that was asked.
+            // Discard a stream with anything to read: it has either ended or holds an unsolicited response.
             if streams.1.read_chunk(1, true).now_or_never().is_none() {
                 return Some(streams);
             }
@@ -111,15 +111,15 @@ impl Kept {
     }
 }
 
-/// Sends one request and reads its answer. Dropping the future takes the request back, as far as it was not read yet.
+/// Sends one request and reads its response. Dropping the future cancels the request if the peer has not read it yet.
 pub(super) async fn exchange(connection: &Connection, kept: &Kept, kind: PeerRpc, body: Bytes) -> Result<Result<Bytes, PeerError>, Fault> {
-    // Appends follow one another all the time, and opening a stream costs both ends more than the call.
+    // Only appends reuse streams. They are sent continuously, and opening a stream costs both ends more than the call.
     if kind != PeerRpc::Append {
         return ask(&mut connection.open_bi().await?, kind, body, true).await;
     }
     if let Some(mut streams) = kept.take() {
         match ask(&mut streams, kind, body.clone(), false).await {
-            // It ended as it was taken. An append may be sent twice.
+            // The stream ended just as it was taken from the pool. Appends are safe to repeat.
             Err(Fault::GivenUp) => {}
             answer => {
                 if answer.is_ok() {
@@ -135,7 +135,7 @@ pub(super) async fn exchange(connection: &Connection, kept: &Kept, kind: PeerRpc
     Ok(answer)
 }
 
-/// One request on a stream, the `last` or not.
+/// Makes one call on a stream, and finishes the stream if it is the `last`.
 async fn ask(
     (send, receive): &mut (SendStream, RecvStream),
     kind: PeerRpc,
@@ -163,7 +163,7 @@ async fn ask(
     })
 }
 
-/// Sends the answer to a request of `kind`, the `last` on its stream or not.
+/// Sends the response to a request of `kind`, and finishes the stream if it is the `last`.
 pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<Bytes, PeerError>, last: bool) -> Result<(), Fault> {
     let (status, body) = match answer {
         Ok(body) if body.len() > BODY_MAX => {
@@ -180,17 +180,18 @@ pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<B
 
 fn short(reason: String) -> Bytes {
     let mut reason = reason.into_bytes();
-    reason.truncate(REASON_MAX); // a character cut in half is replaced by the reader
+    reason.truncate(REASON_MAX); // the reader replaces a split character
     reason.into()
 }
 
-/// A stream that is reset unless the message was written to its end: a plain drop would end it as if it were complete.
+/// Resets a stream on drop unless the message was fully written. A plain drop would finish the stream as if it were
+/// complete.
 struct Sending<'a>(Option<&'a mut SendStream>);
 
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
         if let Some(stream) = &mut self.0 {
-            let _ = stream.reset(VarInt::from_u32(0)); // ended otherwise: nothing to take back
+            let _ = stream.reset(VarInt::from_u32(0)); // fails only if the stream has already ended
         }
     }
 }
@@ -207,7 +208,7 @@ async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, las
     head[0] = first;
     head[1..].copy_from_slice(&length.to_le_bytes());
     let head = Bytes::copy_from_slice(&head);
-    // Both at once, and neither copied: they leave in one packet.
+    // Write both without copying, in one call, so that they share a packet.
     if body.is_empty() {
         stream.write_chunk(head).await?;
     } else {
@@ -224,12 +225,13 @@ pub(super) fn cut_off() -> Fault {
     Fault::Violation("the stream ended inside a message".to_owned())
 }
 
-/// The first bytes of the next message; none at the end of the stream.
+/// Reads the first bytes of the next message, or returns `None` at the end of the stream.
 pub(super) async fn begin(receive: &mut RecvStream) -> Result<Option<Bytes>, Fault> {
     Ok(receive.read_chunk(usize::MAX, true).await?.map(|chunk| chunk.bytes))
 }
 
-/// The first byte, the length, and what came of the body with them. `chunk`: how the message begins.
+/// Reads the header of the message that starts with `chunk`. Returns the first byte, the length and any body bytes
+/// already read.
 pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Result<(u8, usize, Bytes), Fault> {
     if chunk.len() < HEAD {
         let mut head = BytesMut::with_capacity(HEAD);
@@ -244,7 +246,7 @@ pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Res
     Ok((chunk[0], length, chunk.slice(HEAD..)))
 }
 
-/// The body. One that came in one piece is not copied.
+/// Reads the body. A body that arrived in one chunk is not copied.
 pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Bytes) -> Result<Bytes, Fault> {
     let too_much = || Fault::Violation(format!("more came than the {length} bytes announced"));
     if rest.len() > length {
@@ -263,7 +265,7 @@ pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Byt
     Ok(body.freeze())
 }
 
-/// After the body nothing may come but the end. Tells whether it is there; nobody waits for it.
+/// Checks without waiting whether the stream has ended. Any data after the body is a protocol violation.
 pub(super) fn ended(receive: &mut RecvStream) -> Result<bool, Fault> {
     match receive.read_chunk(1, true).now_or_never() {
         Some(Ok(Some(_))) => Err(Fault::Violation("more came than was announced".to_owned())),

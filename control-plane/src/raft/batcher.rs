@@ -1,8 +1,8 @@
-//! Many proposals, one log entry.
+//! Batches many proposals into one log entry (group commit).
 //!
-//! openraft 0.9 flushes once per entry and never overlaps two flushes, so an entry per command would cap the cluster at a
-//! few hundred writes a second on a slow disk. While one entry is being flushed and replicated, proposals gather; then all
-//! of them become the next entry. Under load batches grow by themselves, and a lone proposal waits for nobody.
+//! openraft 0.9 flushes once per entry and never overlaps flushes, so one entry per command would cap the cluster at a
+//! few hundred writes per second on a slow disk. Proposals accumulate while an entry is flushed and replicated, and
+//! then all become the next entry. Batches grow automatically under load, and a lone proposal is not delayed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use super::stored::named;
 use super::tuning::Tuning;
 use super::types::{Batch, Blob, Raft};
 
-/// Most commands in one log entry.
+/// Maximum number of commands in one log entry.
 pub const MAX_BATCH_COMMANDS: usize = 512;
-/// Most encoded bytes in one log entry.
+/// Maximum encoded size of one log entry.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) type Outcome<A> = Result<(u64, Vec<A>), ProposeError>;
 
-/// Encoded commands that stay together, and who waits for their answers.
+/// Encoded commands that must share an entry, and the channel for their responses.
 pub(crate) struct Proposal<A> {
     pub commands: Vec<Blob>,
     pub reply: oneshot::Sender<Outcome<A>>,
@@ -59,7 +59,7 @@ pub(crate) struct Batcher<M: Machine> {
     pub fatal: Fatal,
     pub tuning: Arc<Tuning>,
     pub clock: Arc<Clock>,
-    /// Held while an entry is written, and by a hand-over of leadership: meanwhile proposals wait here.
+    /// Held while an entry is written and during a leadership transfer. Proposals queue up meanwhile.
     pub gate: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -85,12 +85,12 @@ impl<M: Machine> Batcher<M> {
         while let Some(proposal) = self.queue.recv().await {
             left.push(proposal);
         }
-        // After a hand-over these were never appended, and there is somebody to go to.
+        // After a leadership transfer, these proposals were never appended and can be redirected to the new leader.
         let elsewhere = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
         answer_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
     }
 
-    /// Proposes one entry and gives each proposer its part of the answers.
+    /// Proposes one entry and gives each proposer its share of the responses.
     async fn write(&mut self, batch: Vec<Proposal<M::Answer>>) {
         let gate = self.gate.clone();
         let _writing = gate.lock().await;
@@ -106,7 +106,8 @@ impl<M: Machine> Batcher<M> {
             biased;
             written = self.tuning.patiently(self.raft.client_write(Batch(Arc::new(commands)))) => written,
             _ = stop.wait_for(|s| *s) => return answer_all(batch, &ProposeError::Stopped),
-            // openraft 0.9.25 drops no proposal when the task of the state machine dies; it would wait out the patience.
+            // openraft 0.9.25 does not fail proposals when the state machine task dies, so this one would wait until
+            // its timeout.
             reason = self.fatal.wait() => return answer_all(batch, &ProposeError::Fatal(reason)),
         };
         let response = match written {
@@ -118,8 +119,8 @@ impl<M: Machine> Batcher<M> {
         let expected: usize = batch.iter().map(|p| p.commands.len()).sum();
         match answers {
             Some(answers) if answers.len() == expected => fan_out(response.log_id.index, batch, *answers),
-            // The state machine answers every command of every batch it applies; anything else is a bug that would hand
-            // one client another's answer.
+            // The state machine returns one response per command. Anything else is a bug that would give one client
+            // another's response.
             _ => {
                 let reason = format!("log entry {} of {expected} commands came back with other answers", response.log_id.index);
                 self.fatal.raise(reason.clone());
@@ -128,8 +129,8 @@ impl<M: Machine> Batcher<M> {
         }
     }
 
-    /// `Some(leader)` when a proposal would be in vain. openraft 0.9 has no check-quorum: a leader cut off from its peers
-    /// goes on believing in itself, and every proposal would wait out its patience.
+    /// Returns `Some(leader)` if a proposal cannot succeed here. openraft 0.9 has no check-quorum: a partitioned leader
+    /// still considers itself the leader, so every proposal would wait until its timeout.
     fn cannot_lead(&self) -> Option<Option<u64>> {
         let metrics = self.raft.metrics();
         let m = metrics.borrow();
@@ -144,8 +145,8 @@ impl<M: Machine> Batcher<M> {
 
     fn explain(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
         match e {
-            // openraft says so before it appends, and also when a new leader has cut the entry off this log; then another
-            // server may still hold it and win the next election.
+            // openraft returns this both before appending and after a new leader has truncated the entry from this log.
+            // In the second case, another server may still hold the entry and win the next election.
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::Unknown,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => ProposeError::Fatal(e.to_string()),
             RaftError::Fatal(RaftFatal::Stopped) => match self.fatal.get() {
@@ -173,7 +174,7 @@ fn fan_out<A>(index: u64, batch: Vec<Proposal<A>>, answers: Vec<A>) {
     let mut answers = answers.into_iter();
     for proposal in batch {
         let own: Vec<A> = answers.by_ref().take(proposal.commands.len()).collect();
-        // A proposer that went away does not need its answers.
+        // The proposer may have gone away.
         let _ = proposal.reply.send(Ok((index, own)));
     }
 }
@@ -196,8 +197,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the sizes, every proposal ends up whole in exactly one entry, in order, within the bounds, and gets
-        /// exactly its own answers.
+        /// For any sizes, each proposal lands whole in exactly one entry, in order and within the limits, and receives
+        /// exactly its own responses.
         #[test]
         fn batches_keep_order_and_bounds(sizes in proptest::collection::vec((1usize..300, 0usize..4000), 1..40)) {
             let (proposals, mut replies): (VecDeque<_>, Vec<_>) = sizes.iter().map(|&(n, size)| proposal(n, size)).unzip();

@@ -1,13 +1,12 @@
-//! The clock a server judges the leader's silence by, and how it follows the speed of the disk.
+//! The election clock: measures the leader's silence, and adapts the timeouts to disk and network latency.
 //!
-//! It never decides anything Raft's safety rests on: a wrong clock costs an election or a wait, never a write.
+//! Raft's safety never depends on it. A wrong clock costs an election or a delay, never a write.
 //!
-//! - It runs only while this server runs: a tick that comes late (a paused process, a starved machine) counts as
-//!   [`TICKS_AT_ONCE`] ticks at most. Whoever was away did not hear the leader because it did not listen.
-//! - It stretches with the disk and the network: every election timer grows with the p99 of this server's own flushes,
-//!   since a heartbeat waits behind a flush on the leader and again on the follower, and with the round trip to the
-//!   farthest server it has a connection to.
-//! - While an append of the leader is being written here, the leader counts as heard.
+//! - It advances only while this server runs. A late tick (a paused process, a starved machine) counts as at most
+//!   [`MAX_TICKS_PER_ADVANCE`] ticks, because a server that was not running could not have heard the leader.
+//! - Every election timer scales with the p99 of this server's flushes, because a heartbeat waits behind a flush on
+//!   both the leader and the follower. It also scales with the round trip to the farthest connected server.
+//! - The leader counts as heard while one of its appends is being written here.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,27 +14,27 @@ use std::time::Duration;
 use super::tuning::Tuning;
 use super::types::Vote;
 
-/// Most ticks that one late tick counts as.
+/// A late tick counts as at most this many ticks.
 const TICKS_AT_ONCE: u32 = 2;
 /// Ticks in one heartbeat interval.
 const TICKS_PER_HEARTBEAT: u32 = 2;
-/// Timers grow at most this much; beyond it a disk is unfit for consensus and an election is the smaller harm.
+/// Maximum factor by which the timers grow. A slower disk is unfit for consensus, and an election is the lesser harm.
 pub(crate) const SCALE_MAX: u32 = 8;
-/// The election timeout stays above this many slow flushes: "an order of magnitude" (Raft paper, 5.6).
+/// The election timeout stays above this many p99 flushes: "an order of magnitude" (Raft paper, 5.6).
 const FLUSHES_PER_TIMEOUT: u32 = 10;
-/// And above this many round trips: a call may take half of it ([`Clock::call_ttl`]), in which a lost packet is noticed and
-/// sent again.
+/// The election timeout also stays above this many round trips. A call may take half of it
+/// ([`ElectionClock::call_ttl`]), which must be enough to detect and resend a lost packet.
 const TRIPS_PER_TIMEOUT: u32 = 8;
-/// One, in the fixed point of the scale and of the draws.
+/// 1.0 in the fixed-point format of the scale and the random draws.
 const ONE: u32 = 1000;
 
-/// How long flushes take: a histogram of powers of the square root of two that forgets.
+/// A decaying histogram of flush latency. Its bucket bounds are powers of the square root of two.
 #[derive(Debug, Default)]
 pub(crate) struct Latency(Mutex<Buckets>);
 
-/// Half powers of two from 16 us to beyond 60 s.
+/// Number of buckets, covering 16 us to beyond 60 s.
 const BUCKETS: usize = 48;
-/// Weight of the histogram at which everything in it is halved, so that a minute of trouble is forgotten in the next.
+/// When the histogram holds this many samples, all counts are halved, so that a slow minute is forgotten in the next.
 const FORGET_AT: u32 = 1024;
 
 #[derive(Debug)]
@@ -50,14 +49,14 @@ impl Default for Buckets {
     }
 }
 
-/// Upper end of a bucket.
+/// Returns a bucket's upper bound.
 fn bound(bucket: usize) -> Duration {
     let whole = 16u64 << (bucket / 2);
     Duration::from_micros(if bucket.is_multiple_of(2) { whole } else { whole + whole * 2 / 5 })
 }
 
 impl Latency {
-    /// Notes one flush.
+    /// Records one flush.
     pub(crate) fn record(&self, took: Duration) {
         let bucket = (0..BUCKETS - 1).find(|b| took <= bound(*b)).unwrap_or(BUCKETS - 1);
         let mut b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,10 +70,10 @@ impl Latency {
         }
     }
 
-    /// The time 99 of 100 recent flushes stayed below (up to the width of a bucket); zero before the first.
+    /// Returns the p99 of recent flushes, rounded up to a bucket bound. Zero before the first flush.
     pub(crate) fn p99(&self) -> Duration {
         let b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // With fewer than a hundred this is the slowest but one, so that the one flush that creates the file does not count.
+        // With fewer than 100 samples this is the second slowest, so that the flush that creates the file is ignored.
         let mut left = (b.total / 100).max(1);
         for bucket in (0..BUCKETS).rev() {
             if b.counts[bucket] > left {
@@ -86,7 +85,7 @@ impl Latency {
     }
 }
 
-/// One server's election clock. Shared by what hears the leader, what answers votes and the election driver.
+/// One server's election clock, shared by the append handler, the vote handler and the election driver.
 #[derive(Debug)]
 pub(crate) struct Clock {
     tick: Duration,
@@ -98,21 +97,22 @@ pub(crate) struct Clock {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Time this server has been running, as far as it counts.
+    /// Counted running time of this server.
     now: Duration,
-    /// The leader last heard and when.
+    /// The leader that was last heard, and when.
     heard: Option<(Vote, Duration)>,
-    /// When the wait for an election began: the last word of a leader, a vote given, or an own attempt.
+    /// Start of the election timer: the last message from a leader, the last granted vote or this server's last
+    /// candidacy.
     since: Duration,
-    /// When this server last gave its vote.
+    /// When this server last granted its vote.
     voted: Option<Duration>,
-    /// Where between the shortest and the longest timeout this server waits, in thousandths. `None`: to be drawn.
+    /// Random position between the minimum and maximum timeout, in thousandths. `None` until it is drawn.
     draw: Option<u32>,
-    /// An election is due no sooner than this, whatever the draw.
+    /// Earliest time for an election, regardless of the draw.
     not_before: Duration,
-    /// Appends of the leader being written.
+    /// Number of the leader's appends that are being written.
     writing: u32,
-    /// In thousandths, beyond one.
+    /// The timers' scale factor minus one, in thousandths.
     stretch: u32,
 }
 
@@ -131,17 +131,17 @@ impl Clock {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Pause between two ticks.
+    /// The interval between ticks.
     pub(crate) fn tick(&self) -> Duration {
         self.tick
     }
 
-    /// Lets time pass; `trip` is the longest round trip to a peer now. The scale grows within a few ticks and shrinks within
-    /// a few hundred.
+    /// Advances the clock. `trip` is the current longest round trip to a peer. The scale grows within a few ticks and
+    /// shrinks within a few hundred.
     pub(crate) fn advance(&self, elapsed: Duration, trip: Duration) {
         let wanted = (self.latency.p99() * FLUSHES_PER_TIMEOUT).max(trip * TRIPS_PER_TIMEOUT);
         let wanted = (wanted.as_micros() * u128::from(ONE) / self.min.as_micros().max(1)).min(u128::from(SCALE_MAX * ONE));
-        let wanted = (wanted as u32).saturating_sub(ONE); // below SCALE_MAX * ONE, see the line before
+        let wanted = (wanted as u32).saturating_sub(ONE); // at most SCALE_MAX * ONE, by the previous line
         let mut s = self.state();
         s.now += elapsed.min(self.tick * TICKS_AT_ONCE);
         if wanted > s.stretch {
@@ -162,12 +162,12 @@ impl Clock {
         d * (ONE + self.state().stretch) / ONE
     }
 
-    /// Raft time: how long this server has been running, as far as it counts.
+    /// Returns this server's counted running time.
     pub(crate) fn now(&self) -> Duration {
         self.state().now
     }
 
-    /// A message of the leader with this vote has come. An older leader than the one already heard does not count.
+    /// Records a message from the leader with this vote. A leader older than the last one heard is ignored.
     pub(crate) fn heard(&self, leader: Vote) {
         let mut s = self.state();
         let now = s.now;
@@ -176,7 +176,7 @@ impl Clock {
             Some((known, at)) if leader.leader_id == known.leader_id => *at = now,
             other => {
                 *other = Some((leader, now));
-                // Each term has its own draw, so that two servers that once drew alike do not go on colliding.
+                // Draw again in each term, so that two servers with similar draws do not keep colliding.
                 s.draw = None;
             }
         }
@@ -184,45 +184,45 @@ impl Clock {
         s.not_before = Duration::ZERO;
     }
 
-    /// Counts an append of the leader as being written until the guard is dropped.
+    /// Marks one of the leader's appends as being written until the guard is dropped.
     pub(crate) fn writing(&self) -> Writing<'_> {
         self.state().writing += 1;
         Writing(self)
     }
 
-    /// This server has given its vote to another one.
+    /// Records that this server voted for another server.
     pub(crate) fn voted(&self) {
         self.restart();
         let mut s = self.state();
         s.voted = Some(s.now);
     }
 
-    /// Whether the server voted for last may still be about to say that it leads.
+    /// Whether the candidate that this server last voted for may still be about to announce its leadership.
     pub(crate) fn voted_lately(&self) -> bool {
         let lease = self.lease();
         let s = self.state();
         s.voted.is_some_and(|at| s.now.saturating_sub(at) < lease)
     }
 
-    /// Four fifths of the shortest timeout, because clocks tick.
+    /// The leader lease: four fifths of the minimum timeout, to allow for tick granularity.
     fn lease(&self) -> Duration {
         self.scaled(self.min) * 4 / 5
     }
 
-    /// Begins the wait for an election anew: a vote was given, or an own attempt was started.
+    /// Restarts the election timer after granting a vote or starting a candidacy.
     pub(crate) fn restart(&self) {
         let mut s = self.state();
         s.since = s.now;
         s.draw = None;
     }
 
-    /// Puts the next attempt off: the others do not miss the leader, or hold more of the log.
+    /// Delays the next attempt, because the others still hear the leader or have longer logs.
     pub(crate) fn put_off(&self, by: Duration) {
         let mut s = self.state();
         s.not_before = s.now + by;
     }
 
-    /// How long until an election is due; `random` is asked when a new draw is needed.
+    /// Returns the time until an election is due. `random` is called if a new draw is needed.
     pub(crate) fn due_in(&self, random: impl FnOnce() -> u64) -> Duration {
         let mut s = self.state();
         let draw = *s.draw.get_or_insert_with(|| (random() % u64::from(ONE)) as u32);
@@ -231,27 +231,27 @@ impl Clock {
         due.max(s.not_before).saturating_sub(s.now)
     }
 
-    /// Whether a leader was heard so recently that no other server may have missed it for an election timeout.
+    /// Whether `leader` was heard so recently that no other server's election timeout can have expired.
     pub(crate) fn lease_holds(&self, leader: Vote) -> bool {
         let lease = self.lease();
         let s = self.state();
         s.heard.is_some_and(|(by, at)| by.leader_id == leader.leader_id && s.now.saturating_sub(at) < lease)
     }
 
-    /// The longest election timeout, as disk and network have it now. A leader that has not reached a quorum for that long has
+    /// The maximum election timeout at the current scale. A leader that has not reached a quorum for this long has
     /// probably been replaced.
     pub(crate) fn timeout_max(&self) -> Duration {
         self.scaled(self.max)
     }
 
-    /// Longest wait for a peer's answer to an append or a vote. Half of the shortest timeout, so that one lost message
-    /// is sent again before the peer misses its leader.
+    /// Timeout for an append or vote request. It is half the minimum election timeout, so that one lost message is
+    /// resent before the peer's timer expires.
     pub(crate) fn call_ttl(&self) -> Duration {
         self.scaled(self.min) / 2
     }
 }
 
-/// See [`Clock::writing`].
+/// See [`ElectionClock::begin_write`].
 pub(crate) struct Writing<'a>(&'a Clock);
 
 impl Drop for Writing<'_> {
@@ -303,7 +303,7 @@ mod tests {
         assert!(!clock.lease_holds(Vote::new_committed(3, 1)));
     }
 
-    /// SIGSTOP, a suspended machine, a starved runtime: the silence was ours.
+    /// SIGSTOP, a suspended machine or a starved runtime: the silence was this server's own.
     #[test]
     fn a_server_that_was_away_waits_for_the_leader_before_it_stands() {
         let clock = clock();
@@ -352,7 +352,8 @@ mod tests {
         assert_eq!(clock.timeout_max(), Duration::from_millis(400));
     }
 
-    /// Without it, servers more than half an election timeout apart never hear an answer in time, and never elect anybody.
+    /// Otherwise servers more than half an election timeout apart would never get a response in time, and never elect a
+    /// leader.
     #[test]
     fn a_call_has_time_for_several_round_trips_to_the_farthest_server() {
         let clock = clock();

@@ -1,15 +1,15 @@
-//! Who drives heartbeats and elections, and who may have this server's vote.
+//! Drives heartbeats and elections, and decides which candidates may get this server's vote.
 //!
-//! openraft 0.9 fixes its election timers at the start, draws each server's timeout once for its lifetime, stacks the
-//! timeout on top of the leader lease and knows neither a pre-vote nor a way through the lease. Its engine is sound and
-//! stays as it is; only *when* to stand and *whom to let through to it* is decided here:
+//! openraft 0.9 fixes its election timers at startup, draws each server's timeout only once, adds the timeout to the
+//! leader lease, and has neither pre-vote nor a way to bypass the lease. Its engine is correct and is left unchanged.
+//! This module decides only *when* to campaign and *which* vote requests reach the engine:
 //!
 //! ```text
-//! append, snapshot --heard--> Clock --due--> driver: ask the others first (pre-vote) --quorum--> trigger().elect()
-//! request for a vote --> lease of the leader heard, unless that leader allowed it --> openraft (log, term, flush)
+//! append, snapshot --heard--> ElectionClock --due--> driver: pre-vote --quorum--> trigger().elect()
+//! vote request --> check the leader's lease, unless that leader waived it --> openraft (log, term, flush)
 //! ```
-//! A pre-vote changes nothing anywhere: a server that cannot hear the leader, or that comes back from a partition, does
-//! not depose a leader whom the others hear.
+//! A pre-vote changes no state. A server that cannot hear the leader, or that returns from a partition, therefore
+//! cannot depose a leader that the others still hear.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,28 +34,28 @@ use super::types::{LogId, Membership, Raft, SnapshotMeta, Vote};
 
 pub(crate) type Now = <Runtime as AsyncRuntime>::Instant;
 
-/// The permission of a leader to elect its successor before its lease has run out; good for one vote.
+/// A leader's permission to elect its successor before its lease expires. Valid for one vote.
 #[derive(Debug)]
 struct Allowed {
     leader: Vote,
     target: u64,
-    /// On this server's election clock.
+    /// Expiry on this server's election clock.
     until: Duration,
 }
 
-/// One server's part in elections.
+/// One server's election driver and vote handler.
 pub(crate) struct Elector {
     id: u64,
     raft: Raft,
     log: LogReader,
     pub clock: Arc<Clock>,
     transport: Arc<dyn PeerTransport>,
-    /// Whether this server leads and reaches a quorum.
+    /// Whether this server is the leader and reaches a quorum.
     leads: watch::Receiver<bool>,
     allowed: Mutex<Option<Allowed>>,
 }
 
-/// What openraft's core says of itself: the truth, once it has worked off what was queued before.
+/// The state of openraft's core, read after it has processed everything queued earlier.
 #[derive(Clone, Debug)]
 pub(crate) struct Standing {
     pub vote: Vote,
@@ -70,7 +70,7 @@ impl Standing {
         m.voter_ids().map(|id| (id, peer(id))).collect()
     }
 
-    /// Whether `agreed` is a majority of every configuration in force.
+    /// Whether `agreed` is a majority of every active configuration.
     pub(crate) fn is_quorum(&self, agreed: &[u64]) -> bool {
         self.membership.get_joint_config().iter().all(|set| set.iter().filter(|id| agreed.contains(id)).count() > set.len() / 2)
     }
@@ -94,18 +94,18 @@ impl Elector {
         Ok(Standing { vote, last: self.last(), membership })
     }
 
-    /// The last entry that is durable here.
+    /// The last locally durable entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.log.last()
     }
 
-    /// The loop of a node: heartbeats while it leads, elections while nobody does.
+    /// Sends heartbeats while this server is the leader, and starts elections while there is none.
     pub(crate) async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         let stopped = async move { stop.wait_for(|s| *s).await.is_ok() };
         tokio::select! {
             biased;
             _ = stopped => {}
-            // Ends only with openraft, and the watcher of its metrics tells everybody.
+            // Returns only when openraft stops, which the metrics watcher reports.
             e = self.drive() => tracing::debug!(error = %e, "elections end"),
         }
     }
@@ -113,7 +113,7 @@ impl Elector {
     async fn drive(&self) -> RaftFatal<u64> {
         let mut before = Now::now();
         let mut beat = before;
-        // Last moment in which this server did not lead, or led with a quorum.
+        // The last time that this server was either not the leader, or the leader with a quorum.
         let mut sound = before;
         loop {
             let tick = self.clock.tick();
@@ -159,16 +159,17 @@ impl Elector {
         self.clock.due_in(|| Runtime::thread_rng().next_u64())
     }
 
-    /// Sends one heartbeat and waits until openraft has taken it, so that they do not pile up behind a slow flush.
+    /// Triggers one heartbeat and waits until openraft has taken it, so that heartbeats do not pile up behind a slow
+    /// flush.
     async fn heartbeat(&self) -> Result<(), RaftFatal<u64>> {
         self.raft.trigger().heartbeat().await?;
         self.raft.with_raft_state(|_| ()).await
     }
 
-    /// Ends an own leadership that reaches no quorum. If only the answers of the others are lost, its heartbeats would keep
-    /// them from electing a leader that can commit.
+    /// Steps down when no quorum confirms this leader. If only the others' responses are lost, its heartbeats would
+    /// keep them from electing a leader that can commit.
     ///
-    /// The term that follows is given to server 0, which does not exist: any candidate of that term comes after it.
+    /// The next term's vote goes to server 0, which does not exist, so every real candidate of that term outranks it.
     async fn step_down(&self) -> Result<(), RaftFatal<u64>> {
         let standing = self.standing().await?;
         let own = standing.vote.committed && standing.vote.leader_id.node_id == self.id;
@@ -179,15 +180,16 @@ impl Elector {
         self.leave_leader(Vote::new(standing.vote.leader_id.term + 1, 0)).await
     }
 
-    /// Stands for election if nobody objects.
+    /// Starts an election if the pre-vote succeeds.
     async fn stand(&self) -> Result<(), RaftFatal<u64>> {
         let standing = self.standing().await?;
-        // An append of the leader may have been waiting before our question.
+        // An append from the leader may have been queued ahead of the state query.
         if !self.due_in().is_zero() || !standing.voters().contains_key(&self.id) {
             return Ok(());
         }
         if !self.agreed(&standing).await {
-            // Not a whole timeout: it cost nobody anything, and the others may miss the leader a moment later.
+            // Retry sooner than a full timeout: a pre-vote is harmless, and the others may lose the leader a moment
+            // later.
             let spread = self.clock.tick() * (1 + Runtime::thread_rng().next_u32() % 3);
             self.clock.put_off(self.clock.tick() + spread);
             return Ok(());
@@ -200,8 +202,8 @@ impl Elector {
         self.raft.trigger().elect().await
     }
 
-    /// Asks the other voters whether they would vote for this server. One slow or dead voter holds up nobody: the answer
-    /// is known as soon as a quorum agrees.
+    /// Asks the other voters whether they would vote for this server. Returns as soon as a quorum agrees, so a slow or
+    /// dead voter causes no delay.
     async fn agreed(&self, standing: &Standing) -> bool {
         let mut agreed = vec![self.id];
         if standing.is_quorum(&agreed) {
@@ -224,7 +226,7 @@ impl Elector {
         false
     }
 
-    /// Sends `message` to `peer` and gives its answer.
+    /// Sends `message` to `peer` and returns the peer's id and response.
     pub(crate) fn ask(
         &self,
         peer: Peer,
@@ -234,13 +236,13 @@ impl Elector {
         let id = peer.id;
         let call = self.transport.call(peer, PeerRpc::Transfer, message.encode(id), ttl);
         async move {
-            // The transport is told the limit, but a call that ignores it must not hold up an election.
+            // Enforce the timeout here too, so that a transport that ignores it cannot delay an election.
             let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
             (id, answer.and_then(|body| Consent::decode(&body)))
         }
     }
 
-    /// Why this server would not vote for a candidate whose log ends at `last`.
+    /// Returns the reason that this server would refuse a candidate whose log ends at `last`, if any.
     pub(crate) fn objection(&self, standing: &Standing, last: Option<LogId>) -> Option<String> {
         if let Some(reason) = self.bound_to(standing) {
             return Some(reason);
@@ -248,7 +250,7 @@ impl Elector {
         (last < standing.last).then(|| "it holds less of the log".to_owned())
     }
 
-    /// Why this server holds to its leader, if it does.
+    /// Returns the reason that this server is bound to its current leader, if it is.
     fn bound_to(&self, standing: &Standing) -> Option<String> {
         let leader = standing.vote.leader_id.node_id;
         if !standing.vote.committed {
@@ -261,29 +263,29 @@ impl Elector {
         held.then(|| format!("server {leader} leads"))
     }
 
-    /// Lets `target` be elected once although `leader` leads, for `ttl`.
+    /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
     pub(crate) fn allow(&self, leader: Vote, target: u64, ttl: Duration) {
         let allowed = Allowed { leader, target, until: self.clock.now() + ttl };
         *self.allowed.lock().unwrap_or_else(PoisonError::into_inner) = Some(allowed);
     }
 
-    /// Takes the permission of `leader` for `target`, if there is one.
+    /// Consumes the permission from `leader` for `target`, if there is one.
     fn take_permission(&self, leader: Vote, target: u64) -> bool {
         let now = self.clock.now();
         let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
         allowed.take_if(|a| a.leader == leader && a.target == target && now <= a.until).is_some()
     }
 
-    /// A message of this leader has come and is being worked on until the guard is dropped.
+    /// Records a message from `leader`, which counts as being processed until the guard is dropped.
     pub(crate) fn hear(&self, leader: Vote) -> Option<Heard<'_>> {
         if leader < self.raft.metrics().borrow().vote {
-            return None; // deposed, and about to learn it
+            return None; // deposed; the response will tell it so
         }
         self.clock.heard(leader);
         Some(Heard { _writing: self.clock.writing(), clock: &self.clock, leader })
     }
 
-    /// Answers a request for a vote.
+    /// Handles a vote request.
     pub(crate) async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, RaftError<u64>> {
         let standing = self.standing().await.map_err(RaftError::Fatal)?;
         let candidate = request.vote.leader_id.node_id;
@@ -304,25 +306,26 @@ impl Elector {
         Ok(answer)
     }
 
-    /// Moves openraft to a later term, that of a candidate, so that its own lease (which is longer than ours, and knows no exception)
-    /// no longer guards the old leader. This is Raft's rule for any message of a higher term and gives no vote: openraft
-    /// decides on that next, by log and term, as always.
+    /// Moves openraft to a candidate's later term, so that openraft's own lease stops protecting the old leader. That
+    /// lease is longer than this module's and allows no exceptions. This follows Raft's rule for any message with a
+    /// higher term and grants no vote: openraft decides that next, by log and term.
     ///
-    /// The messenger is a snapshot of nothing: openraft takes over the term of every snapshot it is offered, and ignores
-    /// one that covers no more than what is committed.
+    /// The term is delivered in an empty snapshot. openraft adopts the term of every snapshot it is offered, and
+    /// ignores one that covers no more than what is committed.
     async fn leave_leader(&self, later: Vote) -> Result<(), RaftFatal<u64>> {
         let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::default()) };
         self.raft.install_full_snapshot(later, nothing).await.map(drop)
     }
 
-    /// Starts an election now: the leader wants it.
+    /// Starts an election immediately, at the leader's request.
     pub(crate) async fn take_over(&self) -> Result<(), RaftFatal<u64>> {
         self.clock.restart();
         self.raft.trigger().elect().await
     }
 }
 
-/// See [`Elector::hear`]. Dropped, it counts as hearing the leader again: its next message could not come any earlier.
+/// See [`Elector::on_leader_message`]. Dropping it counts as contact with the leader, whose next message could not have
+/// arrived earlier.
 pub(crate) struct Heard<'a> {
     _writing: Writing<'a>,
     clock: &'a Clock,

@@ -1,38 +1,39 @@
-//! What can go wrong, in words for a person.
+//! Error types of the Raft layer.
 
 use std::io;
 use std::sync::Arc;
 
 use super::record::Damage;
 
-/// What to do about a damaged record; part of the message, because whoever reads it has no time to search.
+/// Recovery instructions for a damaged record. They are part of the message because its reader has no time to search
+/// the docs.
 const ADVICE: &str = "do not delete the file: replace this server (remove it from the cluster, wipe its directory, join it under a new id), \
                       or restore a single server from its newest backup";
 
-/// Free space a server asks for after its disk was full, in bytes: room for the log to grow by some snapshots' worth.
+/// Free space to ask for after the disk filled up, in bytes. It lets the log grow by a few snapshots' worth.
 const ROOM: u64 = 256 << 20;
 
 /// The durable store failed or is damaged.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// A record is not what was written.
+    /// A record is corrupt.
     #[error("damaged record in file {file}, table {table}, key {key}: {reason}; {ADVICE}")]
     Damaged {
-        /// File below the data directory.
+        /// Path relative to the data directory.
         file: String,
         /// Table or part of the file.
         table: &'static str,
         /// Key of the record.
         key: String,
-        /// What is wrong with it.
+        /// Description of the damage.
         reason: String,
     },
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("failed to {operation} {file}")]
     Io {
-        /// What was tried.
+        /// The attempted operation.
         operation: &'static str,
-        /// File below the data directory.
+        /// Path relative to the data directory.
         file: String,
         /// The cause.
         #[source]
@@ -44,39 +45,39 @@ pub enum StoreError {
         ROOM >> 20
     )]
     Full {
-        /// What was tried.
+        /// The attempted operation.
         operation: &'static str,
-        /// File below the data directory.
+        /// Path relative to the data directory.
         file: String,
     },
     /// The store belongs to another server.
     #[error("{file} belongs to server {owner}, this is server {asked}; give each server its own directory and never reuse a server id")]
     WrongOwner {
-        /// File below the data directory.
+        /// Path relative to the data directory.
         file: String,
-        /// Server that created it.
+        /// The server that created the store.
         owner: u64,
-        /// Server that opens it.
+        /// The server that tried to open it.
         asked: u64,
     },
-    /// There are snapshots or a journal but no log: without the vote this server could vote twice in one term.
+    /// There are snapshots or a journal but no log. Without its stored vote, this server could vote twice in one term.
     #[error(
         "{file} is missing although there are snapshots or a journal beside it: without its vote this server could vote twice; {ADVICE}"
     )]
     Missing {
-        /// File below the data directory.
+        /// Path relative to the data directory.
         file: String,
     },
     /// A restore or recovery into this store did not finish.
     #[error("a restore into this directory did not finish ({file} is still there): remove the directory and restore again")]
     HalfSeeded {
-        /// The mark it left.
+        /// The marker file that was left behind.
         file: String,
     },
-    /// A store must not be made where there is one.
+    /// A store cannot be created because one already exists.
     #[error("there is a store already: {file} exists")]
     NotEmpty {
-        /// What was found.
+        /// The file that was found.
         file: String,
     },
     /// An earlier failure stopped the store.
@@ -101,7 +102,7 @@ impl StoreError {
         Self::Damaged { file: file.to_owned(), table, key: key.to_string(), reason: damage.to_string() }
     }
 
-    /// What redb says, told apart: damage is not the same as a disk that refuses.
+    /// Converts a redb error, distinguishing corruption from I/O failure.
     pub(crate) fn redb(operation: &'static str, file: &str, source: impl Into<redb::Error>) -> Self {
         match source.into() {
             redb::Error::Corrupted(reason) => {
@@ -111,7 +112,7 @@ impl StoreError {
         }
     }
 
-    /// The whole chain of causes in one line, for places that keep only text.
+    /// Formats the error and its causes on one line, for callers that store only text.
     pub(crate) fn chain(&self) -> String {
         chain(self)
     }
@@ -128,7 +129,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Why a server could not start.
+/// Error from starting a Raft node.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The settings contradict each other.
@@ -137,14 +138,14 @@ pub enum StartError {
     /// The store could not be opened.
     #[error("failed to open the raft store")]
     Store(#[from] StoreError),
-    /// The newest snapshot is older than what was purged from the log: the state in between is nowhere.
+    /// The log is purged beyond the newest snapshot, so the state in between is lost.
     #[error(
         "the log is purged up to {purged}, the newest snapshot reaches {snapshot}: snapshot files are missing; restore them, or replace this server"
     )]
     SnapshotMissing {
         /// Last purged index.
         purged: u64,
-        /// Index of the newest snapshot, 0 without any.
+        /// Index of the newest snapshot, or 0 if there is none.
         snapshot: u64,
     },
     /// The state machine refused the newest snapshot.
@@ -152,7 +153,7 @@ pub enum StartError {
     Restore {
         /// Name of the snapshot.
         id: String,
-        /// What the machine said.
+        /// The state machine's error.
         reason: String,
     },
     /// openraft did not start.
@@ -160,7 +161,7 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why a proposal has no answer.
+/// Error from a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The queue of proposals is full; nothing was appended. Retry later.
@@ -171,17 +172,17 @@ pub enum ProposeError {
     TooLarge {
         /// Commands in the proposal.
         commands: usize,
-        /// Their encoded size.
+        /// Encoded size of the commands.
         bytes: usize,
-        /// Most commands in one proposal.
+        /// Maximum number of commands in a proposal.
         max_commands: usize,
-        /// Most bytes in one proposal.
+        /// Maximum size of a proposal in bytes.
         max_bytes: usize,
     },
     /// The command could not be encoded; nothing was appended.
     #[error("command does not encode: {0}")]
     Encode(String),
-    /// No leader took the command: none is known, or the one asked does not lead. Nothing was appended.
+    /// No leader accepted the command: none is known, or the contacted server is not the leader. Nothing was appended.
     #[error("this server is not the leader (leader: {leader:?})")]
     NoLeader {
         /// The leader, when known.
@@ -190,21 +191,21 @@ pub enum ProposeError {
     /// No quorum confirmed the entry in time. The outcome is unknown: retry under the same request id.
     #[error("no quorum confirmed the proposal in time, its outcome is unknown")]
     Timeout,
-    /// The leader was lost while the proposal was under way. The outcome is unknown: retry under the same request id.
+    /// The leader was lost while the proposal was in flight. The outcome is unknown: retry under the same request id.
     #[error("the leader was lost while the proposal was under way, its outcome is unknown")]
     Unknown,
     /// The leader does not understand or allow the command; nothing was appended.
     #[error("the leader refused the proposal: {0}")]
     Refused(String),
-    /// The command was committed at `index`, but its answer does not decode: the leader runs a newer version.
+    /// The command was committed at `index`, but its response does not decode, because the leader runs a newer version.
     #[error("the proposal was committed as entry {index}, its answer does not decode: {reason}")]
     Answer {
-        /// Where it was committed.
+        /// Log index of the committed entry.
         index: u64,
-        /// Why the answer does not decode.
+        /// The decoding error.
         reason: String,
     },
-    /// The node is shutting down. The outcome of a proposal already taken is unknown.
+    /// The node is shutting down. The outcome of an already accepted proposal is unknown.
     #[error("the raft node is stopping")]
     Stopped,
     /// The node must stop; see the reason.
@@ -212,16 +213,16 @@ pub enum ProposeError {
     Fatal(String),
 }
 
-/// Why a read could not be confirmed.
+/// Error from a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This server does not lead, or cannot reach a quorum to prove it.
+    /// This server is not the leader, or cannot reach a quorum to prove it.
     #[error("this server cannot confirm that it leads (leader: {leader:?})")]
     NoLeader {
         /// The leader, when known.
         leader: Option<u64>,
     },
-    /// Too many reads wait already.
+    /// Too many reads are already waiting.
     #[error("too many reads are waiting")]
     Overloaded,
     /// Not confirmed or not applied in time.
@@ -235,7 +236,7 @@ pub enum ReadError {
     Fatal(String),
 }
 
-/// Why an administrative request failed.
+/// Error from an administrative request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
     /// Only the leader can do this.
@@ -247,7 +248,7 @@ pub enum AdminError {
     /// Refused, with the reason.
     #[error("refused: {0}")]
     Refused(String),
-    /// Not done in time; it may still happen.
+    /// The request timed out, but may still take effect.
     #[error("not done in time, it may still happen")]
     Timeout,
     /// The node must stop; see the reason.
@@ -255,46 +256,46 @@ pub enum AdminError {
     Fatal(String),
 }
 
-/// Why leadership was not handed over. Unless said otherwise the old leader goes on leading.
+/// Error from a leadership transfer. Unless noted otherwise, the old leader remains the leader.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Only the leader can hand over.
+    /// Only the leader can transfer leadership.
     #[error("this server is not the leader (leader: {leader:?})")]
     NoLeader {
         /// The leader, when known.
         leader: Option<u64>,
     },
-    /// Another hand-over or a membership change is under way.
+    /// Another transfer or a membership change is in progress.
     #[error("another hand-over or a membership change is under way")]
     Busy,
-    /// The target has no vote in this cluster.
+    /// The target is not a voter.
     #[error("server {0} has no vote, so it cannot lead")]
     NotVoter(u64),
     /// There is no other voter.
     #[error("there is no other server with a vote")]
     NoOther,
-    /// The target did not hold the whole log in time.
+    /// The target did not catch up with the log in time.
     #[error("server {target} holds the log up to {held} of {last}, too far behind to lead")]
     Behind {
-        /// The server that was to lead.
+        /// The intended new leader.
         target: u64,
-        /// Last entry it is known to hold.
+        /// The last entry that the target is known to hold.
         held: u64,
         /// Last entry of the leader.
         last: u64,
     },
-    /// The target, or too many of the others, did not agree.
+    /// The target, or too many other voters, refused.
     #[error("server {target} cannot take over: {reason}")]
     Refused {
-        /// The server that was to lead.
+        /// The intended new leader.
         target: u64,
-        /// What it or the others said.
+        /// The reason that they gave.
         reason: String,
     },
-    /// The target did not win in time. Another election may be under way; proposals are taken again by whoever leads.
+    /// The target did not win in time. Another election may be in progress, and its winner accepts proposals again.
     #[error("server {target} did not take over in time")]
     Timeout {
-        /// The server that was to lead.
+        /// The intended new leader.
         target: u64,
     },
     /// The node must stop; see the reason.

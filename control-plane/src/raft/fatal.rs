@@ -1,8 +1,8 @@
-//! The one signal that says: this server must stop.
+//! The fatal signal, which means that this server must stop.
 //!
-//! After a failed sync, a damaged record or an undecodable command nothing this process believes about its disk or its
-//! state can be trusted, and carrying on would fork history. Whoever notices raises the signal; everything refuses from
-//! then on, and the owner of the process exits so that the service manager starts a fresh one.
+//! After a failed sync, a damaged record or an undecodable command, the process cannot trust its view of the disk or
+//! the state, and continuing would fork history. Whichever component notices raises the signal. Every later operation
+//! fails, and the process exits so that the service manager starts a new one.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-/// A cheap handle on the signal; the first reason raised is kept.
+/// A cheaply cloned handle to the signal. Only the first reason is kept.
 #[derive(Clone, Debug)]
 pub(crate) struct Fatal(Arc<watch::Sender<Option<String>>>);
 
@@ -19,7 +19,7 @@ impl Fatal {
         Self(Arc::new(watch::Sender::new(None)))
     }
 
-    /// Raises the signal; logs the first reason as an error, since it needs a human.
+    /// Raises the signal. The first reason is logged as an error, because it needs an operator.
     pub(crate) fn raise(&self, reason: impl Into<String>) {
         let reason = reason.into();
         self.0.send_if_modified(|held| {
@@ -36,7 +36,7 @@ impl Fatal {
         self.0.borrow().clone()
     }
 
-    /// Runs a task that cannot begin again. If it panics, this server must stop.
+    /// Runs a task that cannot be restarted, and raises the signal if it panics.
     pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
         if AssertUnwindSafe(Box::pin(task)).catch_unwind().await.is_err() {
             self.raise(format!("its {name} panicked"));

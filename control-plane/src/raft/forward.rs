@@ -1,12 +1,12 @@
-//! Writes on any server: a server that does not lead sends proposals to the leader.
+//! Lets any server accept writes: a follower forwards proposals to the leader.
 //!
 //! ```text
-//! propose --> leads? --> batcher
+//! propose --> leader? --> batcher
 //!               | no
-//!               +--> queue --> few requests in flight, the others gather --> leader: its batcher, never further
+//!               +--> queue --> a few requests in flight, the rest accumulate --> the leader's batcher (never forwarded again)
 //! ```
-//! A proposal is sent again only when the first one was certainly not taken, or when a second one has no second effect
-//! ([`Machine::retry_safe`]). Otherwise its outcome is unknown, and its proposer is told so.
+//! A proposal is retried only if it was certainly not accepted, or if it is idempotent ([`Machine::retry_safe`]).
+//! Otherwise the proposer is told that the outcome is unknown.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,18 +30,18 @@ use super::runtime::Runtime;
 use super::tuning::Tuning;
 use super::types::Blob;
 
-/// Proposers' patience, in patiences of one entry: a leader may be lost while it has the proposal, then there is time for
-/// the next one.
+/// A proposer's timeout as a multiple of the timeout for one entry. If a leader is lost with the proposal, there is
+/// time to try the next one.
 const TRIES: u32 = 2;
 
-/// Requests to the leader under way at once: one whose entry is being written, and the next, so that the leader need not
-/// wait for it. More would only make the batches smaller.
+/// Maximum number of concurrent requests to the leader: one being written, and the next so that the leader never waits.
+/// More would only make the batches smaller.
 const IN_FLIGHT: usize = 2;
 
-/// Where a proposal ended: its index, its answers, and whether another server committed it.
+/// A committed proposal: its index, its responses, and whether another server committed it.
 pub(crate) type Committed<A> = (u64, Vec<A>, bool);
 
-/// Proposes here or at the leader; what [`RaftNode::propose`](super::RaftNode::propose) stands on.
+/// Proposes locally or through the leader. Implements [`RaftNode::propose`](super::RaftNode::propose).
 pub(crate) struct Proposer<M: Machine> {
     pub compass: Compass,
     /// The batcher's queue.
@@ -59,7 +59,7 @@ impl<M: Machine> Proposer<M> {
         self.fatal.get().map_or(ProposeError::Stopped, ProposeError::Fatal)
     }
 
-    /// Proposes on this server only, once.
+    /// Proposes on this server only, without retries.
     pub(crate) async fn propose_here(&self, commands: Vec<Blob>) -> Outcome<M::Answer> {
         self.send(&self.here, commands).await
     }
@@ -73,7 +73,7 @@ impl<M: Machine> Proposer<M> {
         answer.await.unwrap_or_else(|_| Err(self.stopped()))
     }
 
-    /// Proposes wherever the leader is, and again while that is harmless and the patience lasts.
+    /// Proposes through the current leader, retrying until the timeout as long as that is safe.
     pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Answer>, ProposeError> {
         let mut patience = Patience::new(&self.tuning, self.tuning.patience * TRIES);
         let mut unknown = None;
@@ -104,14 +104,14 @@ impl<M: Machine> Proposer<M> {
                 _ => return Err(error),
             }
             if !patience.pause(&self.compass, &self.jitter, leader).await {
-                // An earlier try may have been taken, whatever the last one says.
+                // An earlier attempt may have been accepted, whatever the last one returned.
                 return Err(unknown.unwrap_or(error));
             }
             Counters::add(&self.counters.retries, 1);
         }
     }
 
-    /// Answers a request of another server: proposes here, never further.
+    /// Handles proposals forwarded by another server. They are never forwarded again.
     pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
         let groups = forwarded::decode_propose(self.compass.id, from, body)?;
         check_bounds(&groups).map_err(PeerError::Refused)?;
@@ -120,7 +120,7 @@ impl<M: Machine> Proposer<M> {
             return Ok(forwarded::encode_taken(groups.iter().map(|_| Taken::NotLeader { leader }).collect()));
         }
         Counters::add(&self.counters.taken, groups.len());
-        // All are queued before any is waited for, so that they share an entry.
+        // Queue all groups before awaiting any, so that they share an entry.
         let waiting: Vec<_> = groups.into_iter().map(|commands| self.take(commands)).collect();
         let mut taken = Vec::with_capacity(waiting.len());
         for group in waiting {
@@ -132,9 +132,9 @@ impl<M: Machine> Proposer<M> {
         Ok(forwarded::encode_taken(taken))
     }
 
-    /// Queues one group, or says why not.
+    /// Queues one group of commands, or returns the reason for rejecting it.
     fn take(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Answer>>, Taken> {
-        // A command the log holds but this binary cannot decode would stop every server.
+        // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
             if let Err(e) = rmp_serde::from_slice::<M::Command>(&command.0) {
                 return Err(Taken::Refused(format!("the command does not decode here: {e}")));
@@ -181,7 +181,7 @@ fn check_bounds(groups: &[Vec<Blob>]) -> Result<(), String> {
     }
 }
 
-/// The task that carries proposals to the leader.
+/// The task that forwards queued proposals to the leader.
 pub(crate) struct Forwarder<M: Machine> {
     pub carrier: Carrier,
     pub queue: mpsc::Receiver<Proposal<M::Answer>>,
@@ -191,7 +191,7 @@ pub(crate) struct Forwarder<M: Machine> {
 impl<M: Machine> Forwarder<M> {
     pub(crate) async fn run(mut self) {
         let mut stop = self.stop.clone();
-        // What waits when it ends is dropped, and its proposers are told that the node stops.
+        // Proposals still queued at shutdown are dropped, and their proposers get a stopped error.
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => {}
@@ -204,7 +204,7 @@ impl<M: Machine> Forwarder<M> {
         let mut taken = Vec::with_capacity(MAX_BATCH_COMMANDS);
         let mut flying = FuturesUnordered::new();
         loop {
-            // Whoever has given up shall not have it proposed after all.
+            // Skip proposals whose proposer has given up.
             waiting.retain(|p| !p.reply.is_closed());
             if !waiting.is_empty() && flying.len() < IN_FLIGHT {
                 flying.push(self.carrier.carry::<M>(batcher::next_batch(&mut waiting)));
@@ -224,12 +224,12 @@ impl<M: Machine> Forwarder<M> {
     }
 }
 
-/// Sends requests to the leader.
+/// Sends batches of proposals to the leader.
 pub(crate) struct Carrier {
     compass: Compass,
     tuning: Arc<Tuning>,
     counters: Arc<Counters>,
-    /// Who leads by the word of the server asked last, for the next request only; 0 for nobody.
+    /// The leader named by the last contacted server, used for the next request only. 0 means none.
     hint: AtomicU64,
 }
 
@@ -238,7 +238,7 @@ impl Carrier {
         Self { compass, tuning, counters, hint: AtomicU64::new(0) }
     }
 
-    /// Takes one batch to the leader and gives each proposer what came of it.
+    /// Sends one batch to the leader and gives each proposer its outcome.
     async fn carry<M: Machine>(&self, batch: Vec<Proposal<M::Answer>>) {
         let known = self.compass.leader();
         let hint = Some(self.hint.swap(0, Ordering::Relaxed)).filter(|id| *id != 0);
@@ -254,7 +254,7 @@ impl Carrier {
             Ok(body) => match forwarded::decode_taken(&body).filter(|groups| groups.len() == batch.len()) {
                 Some(groups) => {
                     for (proposal, taken) in batch.into_iter().zip(groups) {
-                        // Heartbeats have told us no better than what was wrong: try the one it names, once.
+                        // Heartbeats still point to the wrong server, so try the one that it names, once.
                         if let Taken::NotLeader { leader: Some(leader) } = &taken
                             && ![asked, self.compass.id].contains(leader)
                             && known == Some(asked)
@@ -262,7 +262,7 @@ impl Carrier {
                             self.hint.store(*leader, Ordering::Relaxed);
                         }
                         let outcome = outcome::<M>(taken, proposal.commands.len());
-                        let _ = proposal.reply.send(outcome); // a proposer that went away does not need its answer
+                        let _ = proposal.reply.send(outcome); // the proposer may have gone away
                     }
                     return;
                 }
@@ -273,7 +273,7 @@ impl Carrier {
             },
             Err(PeerError::NotSent(_)) => ProposeError::NoLeader { leader: known },
             Err(PeerError::Timeout) => ProposeError::Timeout,
-            // A refusal as well: it may be the answer that could not be sent.
+            // A refusal is ambiguous too, because it may only mean that the response could not be sent.
             Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
         };
         tracing::debug!(peer = asked, %error, "proposals were not forwarded");
@@ -281,7 +281,8 @@ impl Carrier {
     }
 }
 
-/// How long an answer may still come after the leadership has moved: what the old leader has committed is on its way.
+/// How long to keep waiting after a leader change, because responses for entries that the old leader committed may be
+/// in flight.
 pub(crate) fn grace(tuning: &Tuning) -> Duration {
     tuning.heartbeat / 2
 }

@@ -1,22 +1,22 @@
-//! What the replicated state must offer. The pure core implements this without knowing Raft.
+//! The trait that a replicated state machine implements. It does not expose Raft to the state.
 
 use std::fmt::Debug;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Writes a captured state out; runs later, off the apply path, possibly on another thread.
+/// Serializes a captured state. It runs later, off the apply path, possibly on another thread.
 pub type Capture = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// The replicated state machine.
 ///
-/// Two servers that apply the same commands in the same order must hold the same state, so nothing here may look at a
-/// clock, a random source, the environment or the order of a hash map.
+/// Two servers that apply the same commands in the same order must hold the same state, so an implementation must not
+/// depend on a clock, randomness, the environment or hash map order.
 pub trait Machine: Send + Sync + 'static {
     /// One user command. Stored as MessagePack with field names, so fields may be added with `#[serde(default)]`;
     /// a command this binary cannot decode stops the server.
     type Command: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
-    /// What applying a command answers, refusals included.
+    /// The result of applying a command, including refusals.
     type Answer: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
 
     /// Applies one committed command. Deterministic and total.
@@ -24,28 +24,28 @@ pub trait Machine: Send + Sync + 'static {
     /// Commands that were batched into one log entry share its `index` and are applied in order.
     fn apply(&mut self, index: u64, command: Self::Command) -> Self::Answer;
 
-    /// Whether applying the command twice, with others in between, has the effect of applying it once: because the state
-    /// remembers its request id, or by its nature. Only such a command is sent again when it is not known whether the
-    /// first one took effect.
+    /// Whether the command is idempotent, even with other commands in between, either inherently or because the state
+    /// remembers its request id. Only such a command is retried when its outcome is unknown.
     fn retry_safe(_command: &Self::Command) -> bool {
         false
     }
 
-    /// Captures the state now, cheaply (a pointer copy of persistent maps), and returns how to write it out later.
+    /// Captures the state cheaply (a pointer copy of persistent maps), and returns a closure that serializes it later.
     fn snapshot(&self) -> Capture;
 
-    /// Replaces the state by one written by [`Machine::snapshot`].
+    /// Replaces the state with one serialized by [`Machine::snapshot`].
     ///
     /// # Errors
-    /// Why the bytes are not a state this binary understands; the server stops.
+    /// Returns the reason that this binary cannot use the bytes. The server then stops.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String>;
 
-    /// Why this binary must not go on with the state it has come to, if so: it is for a later one. Asked after each run of applies;
-    /// [`Machine::restore`] refuses such a state itself.
+    /// Returns a reason if the state now requires a newer binary. Called after each batch of applies.
+    /// [`Machine::restore`] must refuse such a state itself.
     fn outgrown(&self) -> Option<String> {
         None
     }
 
-    /// Called once after a run of applies, and after a restore: everything up to `index` may now be shown to readers.
+    /// Called once after each batch of applies and after a restore. Everything up to `index` may now be shown to
+    /// readers.
     fn published(&mut self, index: u64);
 }

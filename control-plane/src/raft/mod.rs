@@ -1,19 +1,19 @@
-//! Replication: one ordered log of commands, the same on every server.
+//! Raft replication: one ordered log of commands, identical on every server.
 //!
-//! A thin module over openraft 0.9.25. What the rest of the control plane sees is [`RaftNode`], which takes commands of a
-//! [`Machine`] and answers them once they are durable on a quorum and applied; openraft's own types stay inside.
+//! This is a thin layer over openraft 0.9.25, whose types stay private. The rest of the control plane uses
+//! [`RaftNode`], which accepts commands for a [`Machine`] and responds once they are durable on a quorum and applied.
 //!
 //! ```text
-//! propose --> forward: to the leader, if another server is it (read_index: the same for reads)
+//! propose --> forward: to the leader, if that is another server (read_index does the same for reads)
 //!               |
 //!            batcher: many commands, one entry --> openraft --> log_store: one writer, one flush
 //!                                                      |             (redb on a Disk)
 //!             peers <-- network (PeerTransport) <------+
-//!                                                      +--> state_machine --> Machine --> answers, `applied`
+//!                                                      +--> state_machine --> Machine --> responses, `applied`
 //!                                                                 +--> snapshots (files on the same Disk)
 //! ```
-//! It never acknowledges what is not flushed, never retries a failed flush, and never skips a record it does not
-//! understand: in those cases [`RaftNode::fatal`] resolves and the process must exit.
+//! The node never acknowledges unflushed data, never retries a failed flush and never skips a record that it cannot
+//! decode. In those cases [`RaftNode::fatal`] resolves and the process must exit.
 
 mod batcher;
 mod clock;

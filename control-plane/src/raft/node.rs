@@ -1,4 +1,4 @@
-//! One server of the replicated control plane: starting, proposing, reading, stopping.
+//! The Raft node of one server: startup, proposals, reads, membership changes and shutdown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,24 +35,24 @@ use super::tuning::Tuning;
 use super::types::Raft;
 use super::watchdog;
 
-/// How long a node that has failed may take to end. Its core may hang, and only when the process is gone does somebody start another.
+/// Shutdown timeout for a failed node. Its core may hang, and a replacement starts only after this process exits.
 const FAILED_END: Duration = Duration::from_secs(3);
 
-/// What a node is made of.
+/// Configuration for [`RaftNode::start`].
 pub struct RaftConfig<M: Machine> {
-    /// This server's id. Never reused, also not after the server is gone: two servers under one id split the cluster.
+    /// This server's id. Never reuse one, even after its server is gone: two servers with one id split the cluster.
     pub node_id: u64,
     /// The directory of this server's log and snapshots; nothing else may use it.
     pub disk: Arc<dyn Disk>,
     /// The state at the beginning of the log.
     pub machine: M,
-    /// Timers and bounds.
+    /// Timers and limits.
     pub tuning: Tuning,
-    /// The way to the other servers.
+    /// The transport to the other servers.
     pub network: Arc<dyn PeerTransport>,
 }
 
-/// A running node; cloning gives another handle on the same one.
+/// A running Raft node. Clones are handles to the same node.
 pub struct RaftNode<M: Machine> {
     inner: Arc<Inner<M>>,
 }
@@ -77,32 +77,32 @@ struct Inner<M: Machine> {
     transport: Arc<dyn PeerTransport>,
     contacts: Contacts,
     handler: std::sync::OnceLock<Arc<dyn PeerHandler>>,
-    /// Taken by `shutdown`, so that a stopped node holds the disk no more.
+    /// Taken by `shutdown`, so that a stopped node releases the disk.
     receiver: std::sync::Mutex<Option<Arc<Receiver>>>,
     stop: watch::Sender<bool>,
-    /// Taken by the first `shutdown`; the others wait for it on this lock.
+    /// Taken by the first `shutdown`. Concurrent calls wait on this lock.
     parts: tokio::sync::Mutex<Option<Parts>>,
-    /// One membership change at a time: openraft may answer two concurrent ones with success and end in between.
+    /// Serializes membership changes. openraft may report success for two concurrent changes and end up with neither.
     membership: tokio::sync::Mutex<()>,
-    /// Other voters were asked for since the start: what openraft's metrics say of them may be old from then on.
+    /// Set once a change of voters has been requested. openraft's metrics about the voters may be stale from then on.
     revoted: AtomicBool,
     elector: Arc<Elector>,
-    /// Shared with the batcher, see there.
+    /// Shared with the batcher, to pause proposals during a leadership transfer.
     gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct Parts {
-    /// In the order they are waited for.
+    /// In the order in which shutdown awaits them.
     tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,
     writer: WriterHandle,
 }
 
 impl<M: Machine> RaftNode<M> {
-    /// Opens the store, restores the state and starts taking part. A single voter leads when this returns, or within
+    /// Opens the store, restores the state and starts the node. A sole voter is the leader on return, or within
     /// milliseconds.
     ///
     /// # Errors
-    /// [`StartError`]; a damaged store names the file, the record and what to do.
+    /// See [`StartError`]. For a damaged store, the error names the file, the record and the remedy.
     pub async fn start(config: RaftConfig<M>) -> Result<Self, StartError> {
         let RaftConfig { node_id, disk, machine, tuning, network } = config;
         let settings = Arc::new(tuning.openraft()?);
@@ -235,8 +235,8 @@ impl<M: Machine> RaftNode<M> {
         };
         let node = Self { inner: Arc::new(inner) };
 
-        // Nobody else can win, so waiting out an election timeout would only delay the start.
-        // The metrics do not show the membership yet; openraft's own state does.
+        // A sole voter cannot lose, so waiting for an election timeout would only delay startup. The metrics do not
+        // show the membership yet, so `is_sole_voter` reads openraft's own state.
         let elected = if node.is_alone().await { node.inner.raft.trigger().elect().await } else { Ok(()) };
         if let Err(e) = elected {
             node.shutdown().await;
@@ -255,7 +255,7 @@ impl<M: Machine> RaftNode<M> {
         self.inner.id
     }
 
-    /// Founds a cluster of this server alone. Idempotent: a server that already is a member does nothing.
+    /// Initializes a cluster with only this server. Idempotent: does nothing if the server is already a member.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -263,12 +263,12 @@ impl<M: Machine> RaftNode<M> {
         self.initialize(BTreeMap::from([(self.inner.id, addr.to_owned())])).await
     }
 
-    /// Founds a cluster of `members` (id to address); call it on one of them. Idempotent.
+    /// Initializes a cluster of `members` (id to address). Call it on one of them. Idempotent.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] when this server is not among the members.
+    /// [`AdminError::Refused`] if this server is not among the members.
     pub async fn initialize(&self, members: BTreeMap<u64, String>) -> Result<(), AdminError> {
-        // Asked first: openraft logs an error when it is told twice.
+        // Check first, because openraft logs an error when it is initialized twice.
         if matches!(self.inner.tuning.patiently(self.inner.raft.is_initialized()).await, Some(Ok(true))) {
             return Ok(());
         }
@@ -281,22 +281,22 @@ impl<M: Machine> RaftNode<M> {
         }
     }
 
-    /// Replicates one command and gives its log index and answer once it is durable on a quorum and applied here.
+    /// Replicates one command, and returns its log index and response once it is durable on a quorum and applied here.
     ///
-    /// A server that does not lead has the leader propose it, and tries again while that is harmless: for twice the
-    /// patience at most, without a leader for three seconds.
+    /// A follower forwards the command to the leader and retries while that is safe: for at most twice the request
+    /// timeout, or for three seconds without a leader.
     ///
     /// # Errors
-    /// See [`ProposeError`] for which of them leave the outcome unknown.
+    /// See [`ProposeError`] for which errors leave the outcome unknown.
     pub async fn propose(&self, command: M::Command) -> Result<(u64, M::Answer), ProposeError> {
         single(self.propose_many(vec![command]).await?)
     }
 
-    /// Replicates commands that stay together, in order, in one log entry (all or none of them are applied).
+    /// Replicates commands in order in one log entry, so that all or none of them are applied.
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`] above [`MAX_BATCH_COMMANDS`](super::MAX_BATCH_COMMANDS) or
-    /// [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES); otherwise as [`propose`](Self::propose).
+    /// [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES); otherwise as for [`propose`](Self::propose).
     pub async fn propose_many(&self, commands: Vec<M::Command>) -> Result<(u64, Vec<M::Answer>), ProposeError> {
         let retry_safe = commands.iter().all(M::retry_safe);
         let encoded = batcher::encode::<M>(&commands)?;
@@ -304,24 +304,25 @@ impl<M: Machine> RaftNode<M> {
             return Ok((*self.inner.applied.borrow(), Vec::new()));
         }
         let (index, answers, elsewhere) = self.inner.proposer.propose(encoded, retry_safe).await?;
-        // Whoever reads this server next shall see what it wrote. It is committed in any case.
+        // Wait for the local apply, so that the caller can read its own write here. The entry is committed either way.
         if elsewhere && let Err(error) = self.wait_applied(index).await {
             tracing::warn!(index, %error, "answering a proposal before this server has applied it");
         }
         Ok((index, answers))
     }
 
-    /// Like [`propose`](Self::propose), on this server only: what a leader has decided is void once it leads no more.
+    /// Like [`propose`](Self::propose), but never forwards, because a leader's decisions are void once it is deposed.
     ///
     /// # Errors
-    /// [`ProposeError::NoLeader`] at once when this server does not lead.
+    /// [`ProposeError::NoLeader`] immediately if this server is not the leader.
     pub async fn propose_here(&self, command: M::Command) -> Result<(u64, M::Answer), ProposeError> {
         let encoded = batcher::encode::<M>(&[command])?;
         single(self.inner.proposer.propose_here(encoded).await?)
     }
 
-    /// Waits until this server's state holds every write acknowledged before the call, anywhere, and gives that index.
-    /// The leader confirms with a quorum that it leads; another server asks it to, for as long as the patience lasts.
+    /// Waits until this server's state includes every write that any server acknowledged before the call, and returns
+    /// that index. The leader confirms its leadership with a quorum. A follower asks the leader to do so, retrying
+    /// until the request timeout.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -332,24 +333,24 @@ impl<M: Machine> RaftNode<M> {
         applied.unwrap_or(Err(ReadError::Timeout)).map(|()| index)
     }
 
-    /// Whether this server's state holds every write acknowledged before the call, known without asking anybody: it leads with
-    /// the only vote, so nobody else acknowledges any, and what is acknowledged here was applied before.
+    /// Whether the local state is known, without any communication, to include every acknowledged write. That holds on
+    /// a leader that is the sole voter: no other server acknowledges writes, and this one applies them first.
     pub fn is_newest(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let m = metrics.borrow();
-        // Having the vote is not enough: a leader that gave its own away goes on for a moment, and right after a start nobody
-        // leads and the last acknowledged writes need not be applied yet.
+        // Being the sole voter is not enough. A leader that removed its own vote keeps leading briefly, and just after
+        // startup there is no leader and the last acknowledged writes may not be applied yet.
         let leads = m.running_state.is_ok() && m.current_leader == Some(m.id);
-        // What was acknowledged before this term comes before its first entry.
+        // Writes acknowledged in earlier terms precede this term's first entry.
         let caught_up = m.last_applied.is_some_and(|id| id.leader_id.term == m.current_term);
         let alone = m.membership_config.membership().voter_ids().eq([m.id]);
         leads && caught_up && alone && !self.inner.revoted.load(Ordering::Acquire)
     }
 
-    /// The index a linearizable read must have seen, confirmed by this server with a quorum.
+    /// Returns the index that a linearizable read must wait for, confirmed by this server with a quorum.
     ///
     /// # Errors
-    /// [`ReadError::NoLeader`] at once when this server does not lead.
+    /// [`ReadError::NoLeader`] immediately if this server is not the leader.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         self.inner.reader.here().await
     }
@@ -360,7 +361,7 @@ impl<M: Machine> RaftNode<M> {
     /// [`ReadError::Timeout`] when it has not in time, [`ReadError::Stopped`] or [`ReadError::Fatal`] when it never will.
     pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {
         if *self.inner.applied.borrow() >= index {
-            return Ok(()); // nearly every read: what was committed is applied by then
+            return Ok(()); // the common case: committed entries are already applied
         }
         let (mut applied, mut stop) = (self.inner.applied.clone(), self.inner.stop.subscribe());
         let wait = async {
@@ -374,11 +375,11 @@ impl<M: Machine> RaftNode<M> {
         self.inner.tuning.patiently(wait).await.unwrap_or(Err(ReadError::Timeout))
     }
 
-    /// Committed entries of `from..=upto`, in order: those that are applied here and not purged yet, about `max_bytes` of
-    /// them and at least one. The first one having another index than `from` says that the log has been purged past it.
+    /// Reads the applied, unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one. If
+    /// the first entry's index is not `from`, the log has been purged past it.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged log also stops the server.
+    /// See [`StoreError`]. A damaged log also stops the server.
     pub async fn read_entries(&self, from: u64, upto: u64, max_bytes: usize) -> Result<Vec<LogEntry>, StoreError> {
         let upto = upto.min(*self.inner.applied.borrow());
         if from > upto {
@@ -389,40 +390,40 @@ impl<M: Machine> RaftNode<M> {
         Ok(entries.into_iter().map(LogEntry::from).collect())
     }
 
-    /// Who leads, as far as this server knows.
+    /// The current leader, as far as this server knows.
     pub fn leader(&self) -> Option<u64> {
         self.inner.reader.compass.leader()
     }
 
-    /// Where this node stands.
+    /// Returns this node's status.
     pub fn status(&self) -> Status {
         let Inner { raft, contacts, elector, fatal, heard, applied, .. } = &*self.inner;
         let heard_ms = heard.age_ms(*applied.borrow());
         Status::new(&raft.metrics().borrow(), heard_ms, contacts.ages_ms(), &elector.clock, fatal.get())
     }
 
-    /// What went between this server and the leader.
+    /// Returns the counters for traffic between this server and the leader.
     pub fn traffic(&self) -> Traffic {
         self.inner.reader.counters.now()
     }
 
-    /// Index up to which the published state reaches.
+    /// Watches the index of the published state.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applied.clone()
     }
 
-    /// Whether this server leads, as far as it knows. For starting and stopping leader loops, never as proof for a read.
+    /// Watches whether this server believes that it is the leader. Use it to start and stop leader loops, never to
+    /// validate a read.
     pub fn is_leader(&self) -> watch::Receiver<bool> {
         self.inner.leads.clone()
     }
 
-    /// Resolves with the reason when this server must stop; the owner then exits the process.
+    /// Resolves with the reason when this server must stop. The caller then exits the process.
     pub async fn fatal(&self) -> String {
         self.inner.fatal.wait().await
     }
 
-    /// Runs a part of this server that cannot begin again, and without which it is of no use: if that ends before `end`, the server must
-    /// stop.
+    /// Runs an essential task that cannot be restarted. If it exits before `end` is cancelled, the server must stop.
     pub(crate) async fn rely_on(&self, name: &'static str, end: CancellationToken, part: impl Future<Output = ()>) {
         self.inner.fatal.clone().guard(name, part).await;
         if !end.is_cancelled() {
@@ -438,16 +439,16 @@ impl<M: Machine> RaftNode<M> {
         self.inner.raft.trigger().snapshot().await.map_err(|e| AdminError::Fatal(self.reason(e.to_string())))
     }
 
-    /// Adds a server without a vote and waits until it is reached and not thousands of entries behind. Gives the log index.
+    /// Adds a learner and waits until it is reachable and no longer thousands of entries behind. Returns the log index.
     ///
     /// # Errors
-    /// [`AdminError::Timeout`] when that did not happen in time: it stays a learner, call again to wait on.
+    /// [`AdminError::Timeout`] if that takes too long. The server stays a learner; call again to keep waiting.
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<u64, AdminError> {
         let node = BasicNode { addr: addr.to_owned() };
         self.change(self.inner.raft.add_learner(id, node, true)).await
     }
 
-    /// Adds a server without a vote and waits for the change only, not for the server. Gives the log index.
+    /// Adds a learner without waiting for it to catch up. Returns the log index.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -456,7 +457,7 @@ impl<M: Machine> RaftNode<M> {
         self.change(self.inner.raft.add_learner(id, node, false)).await
     }
 
-    /// Takes a server without a vote out of the cluster. Gives the log index.
+    /// Removes a learner from the cluster. Returns the log index.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -464,16 +465,19 @@ impl<M: Machine> RaftNode<M> {
         self.change(self.inner.raft.change_membership(openraft::ChangeMembers::RemoveNodes(BTreeSet::from([id])), true)).await
     }
 
-    /// Whether this server is the only one with a vote: then it leads as soon as its disk has taken the vote.
+    /// Whether this server is the only voter, in which case it becomes the leader as soon as its vote is durable.
     pub async fn is_alone(&self) -> bool {
         let id = self.inner.id;
         let alone = self.inner.raft.with_raft_state(move |s| s.membership_state.effective().membership().voter_ids().eq([id]));
         alone.await.unwrap_or(false)
     }
 
-    /// Makes exactly `voters` the servers with a vote (through joint consensus); they must be members already. Servers that
-    /// lose their vote still receive the log, which tells them so, until [`remove_learner`](Self::remove_learner). If this one
-    /// does, they leave the cluster at once, as openraft would have it lead on without a vote. Gives the log index.
+    /// Makes exactly `voters` the voters, through joint consensus, and returns the log index. They must already be
+    /// members.
+    ///
+    /// Demoted servers keep receiving the log, and so learn of their demotion, until
+    /// [`remove_learner`](Self::remove_learner). If this server is among them, they all leave the cluster immediately,
+    /// because openraft would otherwise let it keep leading without a vote.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -506,25 +510,26 @@ impl<M: Machine> RaftNode<M> {
         self.inner.fatal.get().unwrap_or(otherwise)
     }
 
-    /// Sets who answers the requests that are not Raft's own ([`PeerRpc::Leases`], [`PeerRpc::Admin`]). The first call counts.
+    /// Sets the handler for requests other than Raft's own ([`PeerRpc::Leases`], [`PeerRpc::Admin`]). Only the first
+    /// call has an effect.
     pub fn set_handler(&self, handler: Arc<dyn PeerHandler>) {
-        let _ = self.inner.handler.set(handler); // a second handler is a mistake of ours, and the first one keeps working
+        let _ = self.inner.handler.set(handler); // a second call is a bug; the first handler stays in use
     }
 
-    /// Asks the server that leads as far as this one knows, `ttl` at most.
+    /// Sends a request to the known leader, with timeout `ttl`.
     ///
     /// # Errors
-    /// [`PeerError::NotSent`] when no leader is known or this server leads itself.
+    /// [`PeerError::NotSent`] if no leader is known or this server is the leader.
     pub async fn ask_leader(&self, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
         let leader = self.inner.reader.compass.leader();
         let leader = leader.ok_or_else(|| PeerError::NotSent("no other server is known to lead".to_owned()))?;
         self.ask(leader, kind, body, ttl).await
     }
 
-    /// Asks another server what its handler answers. An error says nothing about whether it heard.
+    /// Sends a request to another server's handler. After an error, the request may or may not have arrived.
     ///
     /// # Errors
-    /// [`PeerError::NotSent`] when it is no other member.
+    /// [`PeerError::NotSent`] if `server` is not another member.
     pub async fn ask(&self, server: u64, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
         let peer = self.inner.reader.compass.peer(server);
         let peer = peer.ok_or_else(|| PeerError::NotSent(format!("server {server} is not known here")))?;
@@ -532,11 +537,11 @@ impl<M: Machine> RaftNode<M> {
         Runtime::timeout(ttl, call).await.map_err(|_| PeerError::Timeout)?
     }
 
-    /// Answers a request of server `from`, whose identity the transport has proven.
+    /// Handles a request from server `from`, which the transport has authenticated.
     ///
     /// # Errors
-    /// [`PeerError::Refused`] for a malformed request, one meant for another server, one sent in another server's name,
-    /// and one that would tear a hole into the log; [`PeerError::Stopped`] when this node has stopped.
+    /// [`PeerError::Refused`] if the request is malformed, is addressed to another server, is sent in another server's
+    /// name or would leave a gap in the log. [`PeerError::Stopped`] if this node has stopped.
     pub async fn handle_peer_rpc(&self, from: u64, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
         if let Some(reason) = self.inner.fatal.get() {
             return Err(PeerError::Stopped(reason));
@@ -578,11 +583,11 @@ impl<M: Machine> RaftNode<M> {
         }
     }
 
-    /// Hands leadership over to `to`, or to the most up-to-date other voter, and gives who leads then. Proposals wait
-    /// meanwhile, a second at most; then [`propose`](Self::propose) takes them to the next leader.
+    /// Transfers leadership to `to`, or to the most up-to-date other voter, and returns the new leader. Proposals wait
+    /// for at most a second, and [`propose`](Self::propose) then forwards them to the new leader.
     ///
     /// # Errors
-    /// See [`TransferError`]; a hand-over that cannot work is refused before anything has stopped.
+    /// See [`TransferError`]. A transfer that cannot succeed is refused before proposals are paused.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, TransferError> {
         if let Some(reason) = self.inner.fatal.get() {
             return Err(TransferError::Fatal(reason));
@@ -591,13 +596,15 @@ impl<M: Machine> RaftNode<M> {
         HandOver { id: *id, raft, elector, gate, membership }.run(to).await
     }
 
-    /// Stops in the reverse order of the start: a leader hands over first (a second at most), then no new proposals,
-    /// openraft, and the writer, which finishes what is queued and closes the file. Returns when all tasks and threads have
-    /// ended, of a node that has failed after three seconds at the latest; idempotent.
+    /// Shuts down in the reverse order of startup. A leader first transfers leadership (for at most a second). Then
+    /// proposals stop, then openraft, then the writer, which drains its queue and closes the file.
+    ///
+    /// Returns when all tasks and threads have ended, or after at most three seconds if the node has failed.
+    /// Idempotent.
     pub async fn shutdown(&self) {
         let mut parts = self.inner.parts.lock().await;
         if parts.is_some() && *self.inner.leads.borrow() {
-            // Logged where it happens; without a successor the others elect one.
+            // Failures are logged by the transfer. Without a successor, the others elect a leader.
             let _ = Runtime::timeout(transfer::PAUSE, self.transfer_leader(None)).await;
         }
         self.inner.stop.send_replace(true);
@@ -631,7 +638,7 @@ fn single<A>((index, mut answers): (u64, Vec<A>)) -> Result<(u64, A), ProposeErr
     }
 }
 
-/// Sees to it that openraft's core is alive, and that no half snapshot stays behind.
+/// Checks that openraft's core is responsive, and cleans up abandoned snapshot transfers.
 async fn watch_core(
     raft: Raft,
     busy: impl Fn() -> bool,
@@ -647,16 +654,17 @@ async fn watch_core(
     watchdog::watch(ask, busy, applied, || receiver.tick(), stop, fatal).await;
 }
 
-/// Follows openraft's metrics: tells who leads, and notices when its core has died.
+/// Follows openraft's metrics to publish whether this server is the leader, and to detect that the core has died.
 ///
-/// openraft 0.9 has no check-quorum: a leader cut off from the others goes on believing in itself. Here it counts as leader
-/// only while a quorum has confirmed it within an election timeout, so that two servers never run the leader loops for long.
+/// openraft 0.9 has no check-quorum, so a partitioned leader still considers itself the leader. Here it counts as the
+/// leader only while a quorum has confirmed it within an election timeout, so that two servers never run the leader
+/// loops for long.
 async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>, mut stop: watch::Receiver<bool>, fatal: Fatal) {
-    // openraft renews all its metrics at every step, several times a write. Who leads and who votes is worth waking up for;
-    // how old the confirmation is, is looked at now and then.
+    // openraft updates its full metrics several times per write. Wake only for changes of leader or voters, and poll
+    // the age of the quorum's confirmation.
     let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
     let mut seen = Now::now();
-    // When this server was first seen to be elected, if it is now.
+    // When this server was first seen to be elected, if it currently is.
     let mut since: Option<Now> = None;
     loop {
         let now = Now::now();
@@ -669,8 +677,8 @@ async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>
             (m.current_leader == Some(m.id), m.membership_config.membership().voter_ids().eq([m.id]))
         };
         since = elected.then(|| since.unwrap_or(now));
-        // The last word ages although openraft says nothing new: its core may be waiting for the disk. A new leader's is its
-        // election: it may never get an answer.
+        // The last confirmation keeps ageing when openraft publishes nothing, because its core may be waiting for the
+        // disk. For a new leader, which may never get a response, count from its election.
         let silence = match said {
             Some(ms) => Duration::from_millis(ms) + (now - seen),
             None => now - since.unwrap_or(now),
@@ -681,7 +689,7 @@ async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>
             biased;
             _ = stop.wait_for(|s| *s) => break,
             changed = server.changed() => if changed.is_err() {
-                // Not stopped by us, so it never heals.
+                // This was not a requested shutdown, and openraft does not recover.
                 let failed = metrics.borrow().running_state.as_ref().err().map(|e| format!("openraft has failed: {e}"));
                 fatal.raise(failed.unwrap_or_else(|| "openraft has ended".to_owned()));
                 break;

@@ -1,8 +1,8 @@
-//! Linearizable reads on any server: which index a read must have seen.
+//! Linearizable reads on any server, using Raft's read index.
 //!
-//! The leader proves by a round of heartbeats that nobody else leads. One round is in flight at a time and serves all
-//! reads that came before it began; those that come later wait for the next. A server that does not lead asks the leader,
-//! in rounds of its own.
+//! The leader proves its leadership with a round of heartbeats. One round is in flight at a time and serves all reads
+//! that arrived before it started; later reads wait for the next. A follower batches its requests to the leader in the
+//! same way.
 
 use std::sync::Arc;
 
@@ -21,17 +21,17 @@ use super::route::{Compass, Counters, Jitter, Patience};
 use super::runtime::Runtime;
 use super::tuning::Tuning;
 
-/// Reads answered by one round at most; the others wait for the next.
+/// Maximum number of reads served by one round. The rest wait for the next.
 const ROUND_MAX: usize = 4096;
 
-/// One read that waits for its index.
+/// A read that is waiting for its index.
 pub(crate) struct Ask {
-    /// Only this server may confirm it.
+    /// Only this server may confirm the read; it must not be forwarded.
     here: bool,
     reply: oneshot::Sender<Result<u64, ReadError>>,
 }
 
-/// Asks for read indexes; what [`RaftNode::linearizable`](super::RaftNode::linearizable) stands on.
+/// Requests read indexes. Implements [`RaftNode::linearizable`](super::RaftNode::linearizable).
 pub(crate) struct Reader {
     pub compass: Compass,
     pub asks: mpsc::Sender<Ask>,
@@ -41,7 +41,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// The index as this server confirms it, if it leads.
+    /// Returns the read index if this server is the leader.
     pub(crate) async fn here(&self) -> Result<u64, ReadError> {
         self.ask(true).await
     }
@@ -59,7 +59,7 @@ impl Reader {
         self.fatal.get().map_or(ReadError::Stopped, ReadError::Fatal)
     }
 
-    /// The index as the leader confirms it, whoever that is; asks again until the patience is over.
+    /// Returns the read index from the current leader, retrying until the budget runs out.
     pub(crate) async fn anywhere(&self, patience: &mut Patience) -> Result<u64, ReadError> {
         loop {
             let leader = self.compass.leader();
@@ -79,7 +79,7 @@ impl Reader {
         }
     }
 
-    /// Answers a request of another server: confirms here, never asks further.
+    /// Handles another server's read index request. It is never forwarded again.
     pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
         forwarded::decode_read_index(self.compass.id, from, body)?;
         let at = match self.here().await {
@@ -92,7 +92,7 @@ impl Reader {
     }
 }
 
-/// The task that makes the rounds.
+/// The task that runs the confirmation rounds.
 pub(crate) struct Rounds {
     pub compass: Compass,
     pub asks: mpsc::Receiver<Ask>,
@@ -105,7 +105,7 @@ pub(crate) struct Rounds {
 impl Rounds {
     pub(crate) async fn run(mut self) {
         let mut stop = self.stop.clone();
-        // What waits when it ends is dropped, and its readers are told that the node stops.
+        // Reads still queued at shutdown are dropped, and their callers get a stopped error.
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => {}
@@ -119,7 +119,7 @@ impl Rounds {
             waiting.retain(|ask| !ask.reply.is_closed());
             let leader = self.compass.leader();
             let leads = leader == Some(self.compass.id);
-            // A server that asked us because it believes we lead is told at once.
+            // Immediately reject requests from servers that wrongly believe that this one is the leader.
             for ask in waiting.extract_if(.., |ask| ask.here && !leads) {
                 let _ = ask.reply.send(Err(ReadError::NoLeader { leader }));
             }
@@ -134,7 +134,7 @@ impl Rounds {
             Counters::add(&self.counters.read_rounds, 1);
             Counters::add(&self.counters.reads, waiting.len());
             for ask in waiting.drain(..) {
-                let _ = ask.reply.send(index.clone()); // a reader that went away does not need it
+                let _ = ask.reply.send(index.clone()); // the caller may have gone away
             }
         }
     }

@@ -1,13 +1,14 @@
-//! Receiving a snapshot: its parts gather in one file, which is checked, flushed and then given to openraft.
+//! Receives a snapshot: assembles its chunks in one file, which is verified, flushed and passed to openraft.
 //!
 //! ```text
-//! idle --first part--> receiving --last byte, hash right, flushed--> finishing --openraft has taken it--> done
-//!  ^                       | newer snapshot: begins anew                 | failed
-//!  +---- QUIET seconds ----+<--------------------------------------------+
+//! idle --first chunk--> receiving --last byte, hash valid, flushed--> finishing --installed by openraft--> done
+//!  ^                       | newer snapshot: restart                     | failed
+//!  +---- idle timeout -----+<--------------------------------------------+
 //! ```
-//! One snapshot at a time: only the leader sends them, and one of a newer leader replaces what an older one began. A part
-//! counts only where the bytes so far end, so lost, doubled and reordered parts change nothing but the answer, which
-//! always says which byte comes next. Nothing here survives a restart; the sender is then told to begin anew.
+//! Only one snapshot is received at a time: only the leader sends them, and a newer leader's snapshot replaces an older
+//! one's. A chunk is accepted only at the current end of the file. Lost, duplicated and reordered chunks therefore
+//! affect only the response, which always gives the next offset. Nothing survives a restart; the sender is then told to
+//! start over.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,14 +26,14 @@ use super::snapshots::{Held, RECEIVING, SnapshotFile};
 use super::tuning::IoMode;
 use super::types::{LogId, Raft, Vote};
 
-/// Largest snapshot file accepted, in bytes. It must be held in memory once, to be restored.
+/// Largest snapshot file accepted, in bytes. Restoring it requires holding it in memory once.
 const MAX_TOTAL: u64 = 4 << 30;
-/// Seconds without a part after which a transfer is given up and its file removed.
+/// A transfer is abandoned, and its file removed, after this many seconds without a chunk.
 const QUIET: u32 = 60;
-/// Bytes written between two flushes, as when a snapshot is written here.
+/// Bytes written between flushes, as for a locally created snapshot.
 const FLUSH_EVERY: u64 = 8 << 20;
 
-/// The receiving end of one server.
+/// One server's snapshot receiver.
 pub(crate) struct Receiver {
     disk: Arc<dyn Disk>,
     state: Mutex<State>,
@@ -56,22 +57,22 @@ struct Incoming {
     /// Bytes written so far.
     at: u64,
     unflushed: u64,
-    /// Seconds since the last part.
+    /// Seconds since the last chunk.
     quiet: u32,
 }
 
-/// What a part led to.
+/// The result of accepting a chunk.
 #[derive(Debug)]
 enum Outcome {
     Wants(u64),
-    /// All bytes are there, checked and flushed: to be installed.
+    /// All bytes are present, verified and flushed, and the snapshot can be installed.
     Whole(Box<Held>),
     Done,
 }
 
 #[derive(Debug)]
 enum Failure {
-    /// The sender's affair, or for want of space; this server goes on.
+    /// The sender is at fault, or the disk is full. This server keeps running.
     Refused(String),
     Disk(StoreError),
 }
@@ -88,11 +89,11 @@ impl Receiver {
         Self { disk, state: Mutex::new(State::Idle), fatal, io }
     }
 
-    /// Takes one part sent under `vote`, and installs the snapshot when it was the last one.
+    /// Accepts one chunk sent under `vote`, and installs the snapshot after the last one.
     ///
     /// # Errors
-    /// [`PeerError::Refused`] when the part makes no sense or the content is not what it should be;
-    /// [`PeerError::Stopped`] when this server's disk or Raft has failed.
+    /// [`PeerError::Refused`] if the chunk is invalid or the content fails verification. [`PeerError::Stopped`] if this
+    /// server's disk or Raft node has failed.
     pub(crate) async fn take(self: &Arc<Self>, raft: &Raft, vote: Vote, part: SnapshotPart) -> Result<Bytes, PeerError> {
         let stopped = |e: openraft::error::Fatal<u64>| PeerError::Stopped(self.fatal.get().unwrap_or_else(|| e.to_string()));
         let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
@@ -100,7 +101,7 @@ impl Receiver {
             return Ok(Reply::encode_snapshot(&SnapshotProgress { vote: own, wants: 0, done: false }));
         }
         let (this, key) = (self.clone(), part.key.clone());
-        // Outside the runtime's threads, and to the end also when the caller has gone away.
+        // Runs off the runtime's threads, and completes even if the caller is cancelled.
         let taken = self.io.run(move || Ok(this.accept(vote, &part))).await;
         let outcome = match taken.unwrap_or_else(|e| Err(Failure::Disk(e))) {
             Ok(outcome) => outcome,
@@ -114,7 +115,7 @@ impl Receiver {
             Outcome::Wants(wants) => SnapshotProgress { vote, wants, done: false },
             Outcome::Done => SnapshotProgress { vote, wants: key.total, done: true },
             Outcome::Whole(held) => {
-                // A task of its own: half an installation must not be left behind by a caller that goes away.
+                // Use a separate task, so that a cancelled caller cannot leave the installation half done.
                 let task = Runtime::spawn(self.clone().install(raft.clone(), vote, key.clone(), *held));
                 let own = task.await.map_err(|e| PeerError::Stopped(format!("the installation did not finish: {e}")))?;
                 let own = own.map_err(stopped)?;
@@ -139,7 +140,7 @@ impl Receiver {
         installed.map(|answer| answer.vote)
     }
 
-    /// Leaves the present state for `next`; the file goes, unless it was renamed to be the newest snapshot.
+    /// Moves to state `next` and removes the file, unless it has been renamed to become the newest snapshot.
     fn reset(&self, next: State) -> Result<(), StoreError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         *state = next;
@@ -153,9 +154,9 @@ impl Receiver {
         }
     }
 
-    /// Once a second: gives up a transfer whose sender has gone away.
+    /// Abandons a transfer whose sender has gone away. Called once per second.
     pub(crate) async fn tick(self: &Arc<Self>) {
-        // Held only while a part is being written: then there is no silence to count.
+        // The lock is held only while a chunk is being written, which is not idle time.
         let abandoned = match self.state.try_lock().as_deref_mut() {
             Ok(State::Receiving(incoming)) => {
                 incoming.quiet += 1;
@@ -179,7 +180,7 @@ impl Receiver {
                 *state = State::Idle;
                 self.remove()
             }
-            _ => Ok(()), // a part has come meanwhile
+            _ => Ok(()), // a chunk arrived meanwhile
         }
     }
 
@@ -222,7 +223,7 @@ impl Receiver {
         }
     }
 
-    /// Takes a part; whether the snapshot is whole now.
+    /// Accepts a chunk and returns whether the snapshot is now complete.
     #[cfg(test)]
     pub(crate) fn accepts_for_test(&self, vote: Vote, part: &SnapshotPart) -> bool {
         matches!(self.accept(vote, part), Ok(Outcome::Whole(_)))
@@ -260,7 +261,7 @@ impl Receiver {
     }
 }
 
-/// Whether `held` is newer than `asked`: of a later leader, or of the same one and further on.
+/// Whether `current` is newer than `offered`: from a later leader, or from the same leader at a later index.
 fn newer(held: (Vote, Option<LogId>), asked: (Vote, Option<LogId>)) -> bool {
     held.0 > asked.0 || (held.0 == asked.0 && held.1 > asked.1)
 }

@@ -1,3 +1,5 @@
+//! Tests of the snapshot receiver.
+
 #![allow(clippy::unwrap_used)]
 
 use optimus_common::disk::sim::{Crash, MemDisk};
@@ -11,7 +13,7 @@ fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(last), last_membership: Default::default(), snapshot_id: format!("s{index}") }
 }
 
-/// A snapshot file of some megabytes, and its key.
+/// Builds a snapshot file with `length` bytes of content, and its key.
 fn file(index: u64, length: usize) -> (SnapshotKey, Bytes) {
     let content: Vec<u8> = (0..length).map(|n| (n as u64 * (index + 3) / 7) as u8).collect();
     let mut bytes = seal_head(&meta(index), &content);
@@ -53,7 +55,7 @@ fn parts_in_any_order_twice_and_with_gaps_give_the_file() {
         let mut at = wants(&r, &part(&key, &bytes, 0));
         let held = loop {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            // The byte it wants, or some other one: an older part again, or a later one too early.
+            // Send the requested offset, or a random one: a repeated chunk or a premature one.
             let offset = if random >> 63 == 0 { at } else { (random >> 33) % (key.total + 1) };
             match r.accept(VOTE, &part(&key, &bytes, offset)).unwrap() {
                 Outcome::Wants(next) => {
@@ -80,7 +82,7 @@ fn a_transfer_goes_on_where_it_was_interrupted_and_begins_anew_after_a_restart()
     let r = receiver(&disk);
     let at = wants(&r, &part(&key, &bytes, 0));
     assert_eq!(wants(&r, &part(&key, &bytes, at)), 2 * PART as u64);
-    // The sender begins again, under a later vote.
+    // The sender starts over under a later vote.
     let head = SnapshotPart { key: key.clone(), offset: 0, bytes: bytes.slice(..100) };
     let later = Vote::new_committed(4, 1);
     assert!(matches!(r.accept(later, &head), Ok(Outcome::Wants(at)) if at == 2 * PART as u64));
@@ -104,7 +106,7 @@ fn a_newer_snapshot_replaces_an_older_one_and_not_the_other_way() {
     for offset in [0, PART as u64] {
         assert!(matches!(r.accept(VOTE, &part(&old, &old_bytes, offset)), Err(Failure::Refused(_))), "a late part of the old one");
     }
-    // A newer leader may have less, and is right.
+    // A newer leader's snapshot wins even if it has a lower index.
     assert!(matches!(r.accept(Vote::new_committed(4, 2), &part(&old, &old_bytes, 0)), Ok(Outcome::Wants(at)) if at == PART as u64));
     assert!(matches!(r.accept(VOTE, &part(&new, &new_bytes, 0)), Err(Failure::Refused(_))));
     assert_eq!(disk.list().unwrap(), [RECEIVING]);

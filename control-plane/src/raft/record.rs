@@ -1,19 +1,19 @@
-//! The envelope around every record we store or send: magic, format, kind, version, length, checksum.
+//! The envelope around every record that is stored or sent: magic, format, kind, version, length and checksum.
 //!
 //! ```text
-//! 0      4        5      6         8        12                16
-//! "OPTR" format   kind   version   length   crc32 of 4..12,   payload
-//!        u8       u8     u16 LE    u32 LE   place, payload
+//! 0      4        5      6         8        12                  16
+//! "OPTR" format   kind   version   length   crc32 of 4..12,     payload
+//!        u8       u8     u16 LE    u32 LE   position, payload
 //! ```
-//! `place` is where the record belongs (the log index of an entry, 0 elsewhere). It is part of the checksum but not of
-//! the bytes, so an intact record found at a wrong key is refused as well. Numbers of kinds are never reused.
+//! `position` is where the record belongs (the log index for an entry, otherwise usually 0). It is included in the
+//! checksum but not stored, so an intact record under the wrong key is refused too. Kind numbers are never reused.
 
 /// Length of the envelope before the payload, in bytes.
 pub(crate) const HEADER: usize = 16;
 const MAGIC: &[u8; 4] = b"OPTR";
 const FORMAT: u8 = 1;
 
-/// What a record holds. The number is on disk and on the wire.
+/// The type of a record's payload. The numbers are stored on disk and sent on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     JournalHead = 11,
 }
 
-/// Why a record was refused.
+/// The reason that a record is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Damage {
     #[error("shorter than its header ({0} bytes)")]
@@ -59,7 +59,7 @@ fn checksum(header: &[u8], place: u64, payload: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Wraps a payload. Payloads are bounded far below 4 GiB by their makers.
+/// Wraps a payload in an envelope. Callers keep payloads far below 4 GiB.
 pub(crate) fn seal(kind: Kind, version: u16, place: u64, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER + payload.len());
     out.extend_from_slice(MAGIC);
@@ -72,21 +72,21 @@ pub(crate) fn seal(kind: Kind, version: u16, place: u64, payload: &[u8]) -> Vec<
     out
 }
 
-/// Whether `bytes` begin like an envelope.
+/// Whether `bytes` start with the envelope's magic.
 pub(crate) fn begins(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-/// How long the envelope at the start of `bytes` says it is, header included.
+/// Returns the declared length of the envelope at the start of `bytes`, including its header.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
     let header = bytes.first_chunk::<HEADER>().filter(|h| begins(*h))?;
     (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize).checked_add(HEADER)
 }
 
-/// Checks the envelope and gives the version and the payload.
+/// Verifies the envelope and returns the version and the payload.
 ///
 /// # Errors
-/// The [`Damage`]; never panics, whatever the bytes.
+/// Returns the [`Damage`]. Never panics, whatever the bytes.
 pub(crate) fn open(kind: Kind, place: u64, bytes: &[u8]) -> Result<(u16, &[u8]), Damage> {
     let Some((header, payload)) = bytes.split_at_checked(HEADER) else { return Err(Damage::Short(bytes.len())) };
     if &header[..4] != MAGIC {
@@ -100,7 +100,7 @@ pub(crate) fn open(kind: Kind, place: u64, bytes: &[u8]) -> Result<(u16, &[u8]),
     if crc != checksum(&header[4..12], place, payload) {
         return Err(Damage::Checksum);
     }
-    // Only now: an intact record of another format or kind says something else than a damaged one.
+    // Check these after the checksum, so that an intact record of another format or kind is not reported as corrupt.
     if header[4] != FORMAT {
         return Err(Damage::Format(header[4]));
     }

@@ -1,4 +1,4 @@
-//! Which way a request goes: who leads, how long to wait for a leader, when to ask again.
+//! Request routing: finding the leader, waiting for one, and retrying with backoff.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,28 +16,28 @@ use super::types::Raft;
 
 pub(crate) type Instant = <Runtime as AsyncRuntime>::Instant;
 
-/// Longest wait for a leader to appear, within the patience of the request. An election takes one to two rounds of the
-/// election timeout; who waits longer is better told.
+/// Longest wait for a leader to appear, within the request's own timeout. An election takes one or two election
+/// timeouts; after that, it is better to return an error.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
-/// First and longest pause before the same server is asked again; drawn below it (full jitter), so that the callers of a
-/// lost leader do not all come at once.
+/// Initial and maximum backoff before retrying the same server. The actual pause is random below it (full jitter), so
+/// that a lost leader's callers do not all retry at once.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// What went between this server and the leader, counted since the start.
+/// Counts of the traffic between this server and the leader since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Traffic {
-    /// Proposals sent to the leader, each time they were sent.
+    /// Proposals forwarded to the leader, including retries.
     pub forwarded: u64,
-    /// Requests they went in.
+    /// Requests that carried those proposals.
     pub forwards: u64,
-    /// Proposals taken from other servers.
+    /// Proposals received from other servers.
     pub taken: u64,
-    /// Rounds that confirmed a read index, at the leader or with its help.
+    /// Rounds that confirmed a read index, on the leader or through it.
     pub read_rounds: u64,
-    /// Reads they served.
+    /// Reads that those rounds served.
     pub reads: u64,
-    /// Proposals and reads tried again.
+    /// Retries of proposals and reads.
     pub retries: u64,
 }
 
@@ -71,20 +71,20 @@ impl Counters {
     }
 }
 
-/// How old the state of a server is that follows: since when it may lack something that its leader has committed.
+/// Tracks a follower's staleness: the time since which its state may lack entries that the leader has committed.
 #[derive(Default)]
 pub(crate) struct Heard(Mutex<Words>);
 
 #[derive(Default)]
 struct Words {
-    /// When the leader said the last thing that the state has caught up with.
+    /// Arrival time of the last commit index from the leader that the state has reached.
     caught_up: Option<Instant>,
-    /// When it said the next one, and up to where it had committed by then.
+    /// Arrival time and value of the next commit index.
     next: Option<(Instant, u64)>,
 }
 
 impl Heard {
-    /// The leader has said at `at` that it has committed everything up to `committed`; the state is at `applied`.
+    /// Records that the leader reported commit index `committed` at time `at`. `applied` is the state's current index.
     pub(crate) fn said(&self, at: Instant, committed: u64, applied: u64) {
         let mut words = self.words(applied);
         words.next = words.next.or(Some((at, committed)));
@@ -104,7 +104,7 @@ impl Heard {
     }
 }
 
-/// Who leads, as far as this server knows, and the way there.
+/// Finds the current leader, as far as this server knows, and sends requests to it.
 #[derive(Clone)]
 pub(crate) struct Compass {
     pub id: u64,
@@ -121,7 +121,7 @@ impl Compass {
         self.leader() == Some(self.id)
     }
 
-    /// Member `id`, unless it is this server.
+    /// Returns member `id`, unless it is this server.
     pub(crate) fn peer(&self, id: u64) -> Option<Peer> {
         let metrics = self.raft.server_metrics();
         let m = metrics.borrow();
@@ -129,15 +129,15 @@ impl Compass {
         Some(Peer { id, addr: node.addr.clone() })
     }
 
-    /// Resolves once another server leads than `before`, or none does any more.
+    /// Resolves once the leader differs from `before`, including when there is none.
     pub(crate) async fn moved(&self, before: Option<u64>) {
         let mut metrics = self.raft.server_metrics();
         if metrics.wait_for(|m| m.current_leader != before).await.is_err() {
-            std::future::pending::<()>().await; // openraft has ended; the stop signal ends those who wait
+            std::future::pending::<()>().await; // openraft has stopped; the stop signal ends the waiters
         }
     }
 
-    /// Asks `peer`, and gives up `grace` after the leadership has moved: an old leader that is cut off never answers.
+    /// Calls `peer`, giving up `grace` after a leader change, because a partitioned former leader never responds.
     pub(crate) async fn ask(&self, peer: Peer, kind: PeerRpc, body: Bytes, ttl: Duration, grace: Duration) -> Result<Bytes, PeerError> {
         let seen = self.leader();
         let call = self.transport.call(peer, kind, body, ttl);
@@ -153,7 +153,8 @@ impl Compass {
     }
 }
 
-/// Draws the pauses. Seeded once where the node starts: callers run outside of the simulator's scope of the node.
+/// Random source for backoff. It is seeded once at node startup, because callers run outside the node's simulator
+/// scope.
 pub(crate) struct Jitter(AtomicU64);
 
 impl Jitter {
@@ -161,7 +162,7 @@ impl Jitter {
         Self(AtomicU64::new(Runtime::thread_rng().next_u64()))
     }
 
-    /// Between a fourth of a millisecond and `most`. (SplitMix64.)
+    /// Returns a random duration between 0.25 ms and `max`, using SplitMix64.
     fn below(&self, most: Duration) -> Duration {
         let mut z = self.0.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -171,10 +172,10 @@ impl Jitter {
     }
 }
 
-/// How long one request goes on trying.
+/// The deadline and backoff state of one request.
 pub(crate) struct Patience {
     pub deadline: Instant,
-    /// When it stops waiting for a leader; set while nobody takes it.
+    /// The time at which to stop waiting for a leader. Set at the first retry.
     leader_by: Option<Instant>,
     leader_wait: Duration,
     pause: Duration,
@@ -190,7 +191,7 @@ impl Patience {
         if now >= self.deadline { Duration::ZERO } else { self.deadline - now }
     }
 
-    /// Waits before the next try, until `asked` leads no more at the longest. False when it is time to give up.
+    /// Waits before the next attempt, returning early if `leader` changes. Returns false when it is time to give up.
     pub(crate) async fn pause(&mut self, compass: &Compass, jitter: &Jitter, asked: Option<u64>) -> bool {
         let now = Instant::now();
         let until = (*self.leader_by.get_or_insert(now + self.leader_wait)).min(self.deadline);
@@ -216,7 +217,7 @@ mod tests {
     async fn a_state_is_as_old_as_what_it_lacks() {
         let (heard, second) = (Heard::default(), Duration::from_secs(1));
         assert_eq!(heard.age_ms(0), None);
-        // It has just started, and the leader is far ahead.
+        // The server has just started, and the leader is far ahead.
         heard.said(Instant::now(), 10, 3);
         assert_eq!(heard.age_ms(9), None);
         tokio::time::advance(7 * second).await;
@@ -225,7 +226,7 @@ mod tests {
         heard.said(Instant::now(), 20, 12);
         assert_eq!(heard.age_ms(19), Some(7000));
         assert_eq!(heard.age_ms(20), Some(0));
-        // The leader falls silent.
+        // The leader goes silent.
         tokio::time::advance(second).await;
         assert_eq!(heard.age_ms(20), Some(1000));
     }

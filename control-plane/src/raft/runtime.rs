@@ -1,8 +1,8 @@
-//! The runtime openraft runs on: tokio, with two seams for the simulator.
+//! The async runtime for openraft: Tokio, with two hooks for the simulator.
 //!
-//! Outside a [`scope`] this is plain tokio. Inside one, every task started here (by openraft or by us) is reported to
-//! the scope's [`Hooks`] and inherits them, so that a simulator can end, hold up and watch exactly one node's tasks, and the
-//! only random numbers openraft draws (election timeouts) come from the hooks, so that a seed repeats a run.
+//! Outside a [`scope`] this is plain Tokio. Inside one, every task spawned through this module is reported to the
+//! scope's [`Hooks`] and inherits them, so that a simulator can abort, pause and observe exactly one node's tasks.
+//! openraft's only random numbers (election timeouts) also come from the hooks, so that a seed reproduces a run.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -18,32 +18,32 @@ use tokio::task::AbortHandle;
 
 use super::types::{Entry, LogId};
 
-/// What a simulator supplies for one node.
+/// The simulator's hooks for one node.
 pub trait Hooks: Debug + Send + Sync + 'static {
     /// The next random number.
     fn random(&self) -> u64;
     /// A task was started in this scope.
     fn spawned(&self, task: AbortHandle);
-    /// Asked before each step of each task of this scope. A node that is paused answers `Pending` and wakes the task later.
+    /// Called before each poll of each task in this scope. A paused node returns `Pending` and wakes the task later.
     fn may_run(&self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
-    /// How long the next piece of disk work of [`IoMode::Inline`](super::IoMode::Inline) takes.
+    /// Duration of the next disk operation in [`IoMode::Inline`](super::IoMode::Inline).
     fn disk_delay(&self) -> Duration {
         Duration::ZERO
     }
-    /// The store did something, or is about to.
+    /// Reports an operation that the store has completed or is about to perform.
     fn stored(&self, _what: Stored) {}
 }
 
-/// One entry of a log, without its commands.
+/// A log entry without its commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
-    /// Term and id of the leader that made it.
+    /// Term and id of the leader that created the entry.
     pub leader: (u64, u64),
-    /// The sets of voters, when the entry changes the membership: two while a change is under way.
+    /// The voter sets, if the entry changes the membership. There are two during joint consensus.
     pub voters: Option<Vec<BTreeSet<u64>>>,
 }
 
@@ -63,18 +63,18 @@ impl From<&Entry> for Mark {
     }
 }
 
-/// What the store of a node did, told once it is durable, or is about to do. For [`Hooks::stored`].
+/// A store operation, reported to [`Hooks::on_store_event`] once it is durable or just before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// The log was opened and holds this.
+    /// The log was opened with these contents.
     Opened {
         /// Term, server and whether a quorum granted it.
         vote: Option<(u64, u64, bool)>,
         /// Last entry purged.
         purged: Option<Mark>,
-        /// The entries behind it.
+        /// The entries after the purged one.
         entries: Vec<Mark>,
-        /// Up to where the log is known to be committed.
+        /// The last entry known to be committed.
         committed: Option<Mark>,
         /// Last entry of the newest snapshot.
         snapshot: Option<Mark>,
@@ -89,9 +89,9 @@ pub enum Stored {
     Purging(Mark),
     /// openraft knows that everything up to here is committed, and is about to apply it.
     Committed(Mark),
-    /// A snapshot up to here was saved; `installed` when it came from the leader.
+    /// A snapshot was saved or installed.
     Snapshot {
-        /// Its last entry, with the membership it carries.
+        /// The snapshot's last entry, with its membership.
         last: Mark,
         /// Whether the leader sent it.
         installed: bool,
@@ -116,19 +116,19 @@ pub async fn scope<F: Future>(hooks: Arc<dyn Hooks>, future: F) -> F::Output {
     HOOKS.scope(hooks, future).await
 }
 
-/// Whether somebody watches, so that what is only for them need not be made.
+/// Whether hooks are installed. If not, data that only they need can be skipped.
 pub(crate) fn watched() -> bool {
     HOOKS.try_with(|_| ()).is_ok()
 }
 
-/// Tells the scope's hooks; `what` is not even made outside a scope.
+/// Reports an event to the scope's hooks. Outside a scope, the closure is not called.
 pub(crate) fn stored(what: impl FnOnce() -> Stored) {
     if let Ok(hooks) = HOOKS.try_with(Arc::clone) {
         hooks.stored(what());
     }
 }
 
-/// Waits as long as the scope's hooks say that disk work takes.
+/// Sleeps for the disk delay that the scope's hooks specify.
 pub(crate) async fn disk_delay() {
     let delay = HOOKS.try_with(|hooks| hooks.disk_delay()).unwrap_or_default();
     if !delay.is_zero() {
@@ -136,8 +136,8 @@ pub(crate) async fn disk_delay() {
     }
 }
 
-/// Lets the tasks run that are ready now, and what they wake, before the caller goes on. Unlike tokio's own `yield_now` it
-/// waits neither for those that come meanwhile nor for the driver.
+/// Yields to the tasks that are ready now and those that they wake. Unlike Tokio's `yield_now`, it waits neither for
+/// tasks that arrive meanwhile nor for the I/O driver.
 pub(crate) async fn let_others_run() {
     let mut waited = false;
     std::future::poll_fn(|cx| {
@@ -150,7 +150,7 @@ pub(crate) async fn let_others_run() {
     .await;
 }
 
-/// A task that its hooks can hold up.
+/// A task that its hooks can pause.
 struct Gated<F> {
     hooks: Arc<dyn Hooks>,
     task: Pin<Box<F>>,
@@ -167,7 +167,7 @@ impl<F: Future> Future for Gated<F> {
     }
 }
 
-/// openraft's view of tokio.
+/// openraft's [`AsyncRuntime`], backed by Tokio.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
 

@@ -1,7 +1,7 @@
-//! A store while no server runs on it: making one from a state, and reading one whose cluster is gone.
+//! Offline operations on a Raft store: creating one from a state, and reading one whose cluster is gone.
 //!
-//! Restore and recover stand on these two. Neither takes part in Raft: what they write is a log that begins behind a
-//! snapshot, with this one server as the only voter.
+//! Cluster restore and recovery are built on these two. Neither takes part in Raft. The result is a log that starts
+//! after a snapshot, with this server as the only voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use super::machine::Machine;
 use super::snapshots::SnapshotStore;
 use super::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 
-/// Says that a store is being made; a server does not start beside it.
+/// Marker file that exists while a store is being seeded. A server refuses to start while it exists.
 const MARK: &str = "seeding";
-/// Entries held in memory at once while a log is read.
+/// Bytes of entries held in memory at a time while reading a log.
 const READ_BYTES: usize = 4 << 20;
 
-/// A committed entry as others than openraft see it.
+/// A committed entry, without openraft's types.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Term it was proposed in.
+    /// The term in which the entry was proposed.
     pub term: u64,
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
-    /// Encoded commands of the [`Machine`], in order. None: an entry of Raft's own, which changes no state.
+    /// The [`Machine`]'s encoded commands, in order. Empty for Raft's internal entries, which change no state.
     pub commands: Vec<Bytes>,
 }
 
@@ -42,25 +42,25 @@ impl From<Entry> for LogEntry {
     }
 }
 
-/// What a new store begins with.
+/// The initial contents of a new store.
 #[derive(Clone, Debug)]
 pub struct Seed {
-    /// Id of the one server of the new membership. Never one that was in use before.
+    /// Id of the new membership's only server. It must never have been used before.
     pub node_id: u64,
-    /// Its address for other servers.
+    /// The address at which other servers reach it.
     pub addr: String,
-    /// Term of the last entry the state holds; above every term of the servers that are gone.
+    /// Term of the state's last entry. It must exceed every term of the lost servers.
     pub term: u64,
-    /// Index of the last entry the state holds.
+    /// Index of the state's last entry.
     pub index: u64,
-    /// The state, as [`Machine::restore`] takes it.
+    /// The state, in the format of [`Machine::restore`].
     pub content: Vec<u8>,
 }
 
-/// Makes a store on an empty disk. Durable when this returns; a server refuses to start on one that was left half made.
+/// Creates a store on an empty disk. Durable on return. A server refuses to start on a partly created store.
 ///
 /// # Errors
-/// [`StoreError::NotEmpty`] when there is a store already; otherwise what the disk says.
+/// [`StoreError::NotEmpty`] if a store already exists, or a disk error.
 pub fn seed(disk: Arc<dyn Disk>, seed: &Seed) -> Result<(), StoreError> {
     let Seed { node_id, addr, term, index, content } = seed;
     let names = disk.list().map_err(|e| StoreError::io("list", "the store", e))?;
@@ -80,12 +80,12 @@ pub fn seed(disk: Arc<dyn Disk>, seed: &Seed) -> Result<(), StoreError> {
     };
     let (snapshots, _) = SnapshotStore::open(disk.clone())?;
     snapshots.save(&meta, content)?;
-    // The vote of the last entry: the server stands for election in the next term, as after any restart.
+    // Store the vote of the last entry, so that the server campaigns in the next term, as after any restart.
     Offline::create(&*disk, *node_id, Vote::new(*term, *node_id), last)?;
     disk.remove(MARK).and_then(|()| disk.sync_dir()).map_err(|e| StoreError::io("remove", MARK, e))
 }
 
-/// Refuses a store whose making was cut short.
+/// Refuses a store whose seeding was interrupted.
 pub(crate) fn refuse_half_seeded(disk: &dyn Disk) -> Result<(), StoreError> {
     match disk.exists(MARK) {
         Ok(false) => Ok(()),
@@ -94,10 +94,10 @@ pub(crate) fn refuse_half_seeded(disk: &dyn Disk) -> Result<(), StoreError> {
     }
 }
 
-/// The server a store belongs to; `None` where there is no store yet.
+/// Returns the server that owns a store, or `None` if there is no store yet.
 ///
 /// # Errors
-/// A damaged or half-made store.
+/// Fails if the store is damaged or partly created.
 pub fn owner(disk: &dyn Disk) -> Result<Option<u64>, StoreError> {
     refuse_half_seeded(disk)?;
     if !Offline::exists(disk)? {
@@ -106,10 +106,10 @@ pub fn owner(disk: &dyn Disk) -> Result<Option<u64>, StoreError> {
     Offline::open(disk).map(|store| Some(store.owner))
 }
 
-/// Everything a store holds, applied.
+/// The result of applying a store's whole contents.
 #[derive(Debug)]
 pub struct Salvaged<M> {
-    /// The state behind every entry of the log.
+    /// The state after the log's last entry.
     pub machine: M,
     /// The server the store belongs to.
     pub node_id: u64,
@@ -117,24 +117,24 @@ pub struct Salvaged<M> {
     pub term: u64,
     /// Term and index of the last entry.
     pub last: (u64, u64),
-    /// Highest index the server knew to be committed when it last noted it; entries above may or may not have been
-    /// acknowledged.
+    /// The last commit index that the server recorded. Later entries may or may not have been acknowledged.
     pub committed: u64,
-    /// Commits (votes or entries, one or more) that were flushed and are gone from the end of the log. Some may have been acknowledged.
+    /// Number of flushed commits (of votes or entries) that are missing from the end of the log. Some may have been
+    /// acknowledged.
     pub lost: u64,
-    /// Servers with a vote; two sets while a change was under way.
+    /// The voters. There are two sets if a membership change was in progress.
     pub voters: Vec<BTreeSet<u64>>,
     /// Address of every member.
     pub members: BTreeMap<u64, String>,
 }
 
-/// Why a store cannot be read.
+/// Error from [`salvage`].
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    /// The store is damaged or not there.
+    /// The store is damaged or missing.
     #[error("failed to read the raft store")]
     Store(#[from] StoreError),
-    /// Entries between snapshot and log are nowhere.
+    /// Entries between the snapshot and the log are missing.
     #[error("the log begins after {purged}, the newest snapshot reaches {snapshot}: the entries between are missing")]
     Gap {
         /// Last purged index.
@@ -147,7 +147,7 @@ pub enum SalvageError {
     Snapshot {
         /// Name of the snapshot.
         id: String,
-        /// What the machine said.
+        /// The state machine's error.
         reason: String,
     },
     /// A command cannot be read.
@@ -155,12 +155,12 @@ pub enum SalvageError {
     Command {
         /// Index of the entry.
         index: u64,
-        /// Which of its commands.
+        /// Position of the command in the entry.
         n: usize,
-        /// What is wrong.
+        /// The decoding error.
         reason: String,
     },
-    /// The state is for a later binary.
+    /// The state requires a newer binary.
     #[error("{0}")]
     Outgrown(String),
     /// The store was never used.
@@ -168,11 +168,11 @@ pub enum SalvageError {
     Empty,
 }
 
-/// Reads a store offline and applies everything it holds to `machine`: the newest snapshot and the whole log, also the
-/// entries this server did not know to be committed. An acknowledged write may be among them, and nobody is left to ask.
+/// Reads a store offline and applies the newest snapshot and the whole log to `machine`. That includes entries not
+/// known to be committed: one may be an acknowledged write, and no other server is left to confirm it.
 ///
 /// # Errors
-/// [`SalvageError`]. Nothing of the store's content is changed.
+/// See [`SalvageError`]. The store's contents are never changed.
 pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvaged<M>, SalvageError> {
     refuse_half_seeded(&*disk)?;
     let store = Offline::open(&*disk)?;

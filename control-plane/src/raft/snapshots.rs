@@ -1,14 +1,15 @@
-//! Snapshots as files of their own.
+//! Stores snapshots as separate files.
 //!
 //! ```text
-//! snapshot-<index>-<number>.snap :  record(head: id, last log id, membership, length, BLAKE3) | content
+//! snapshot-<index>-<number>.snap :  record(header: id, last log id, membership, length, BLAKE3) | content
 //! ```
-//! Written beside under `.tmp`, synced, renamed, directory synced; so a file under its final name is whole, and what a
-//! crash leaves half done is removed at the next start. The newest [`KEEP`] stay. A snapshot travels as the bytes of its
-//! file; [`receiving`](super::receiving) gathers them under [`RECEIVING`], and [`SnapshotStore::adopt`] renames that file.
+//! A snapshot is written under a `.tmp` name, synced and renamed, and then the directory is synced. A file under its
+//! final name is therefore complete, and leftovers from a crash are removed at the next start. The newest [`KEEP`] are
+//! kept. A snapshot is transferred as the bytes of its file: [`snapshot_receiver`](super::snapshot_receiver) assembles
+//! them in [`RECEIVING`], and [`SnapshotStore::adopt`] renames that file.
 //!
-//! What openraft passes around is a [`SnapshotFile`], a handle. The content is in memory only while it is written or
-//! restored.
+//! openraft passes around a [`SnapshotFile`], which is only a handle. The content is in memory only while it is written
+//! or restored.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,45 +30,44 @@ use super::types::SnapshotMeta;
 
 /// Snapshots kept; the older one lets a backup in progress finish reading.
 pub(crate) const KEEP: usize = 2;
-/// The one snapshot that is being received, until it is whole.
+/// File name of the snapshot that is being received, until it is complete.
 pub(crate) const RECEIVING: &str = "receiving.part";
-/// Largest head (its membership is bounded by a handful of servers); a damaged length must not ask for gigabytes.
+/// Maximum header size. The membership has only a few servers, and a corrupt length must not allocate gigabytes.
 const HEAD_MAX: u64 = 1 << 20;
-/// What is read of a file at first. Nearly every head is shorter.
+/// Size of the first read, which covers almost every header.
 const HEAD_USUAL: u64 = 4 << 10;
-/// Bytes read or written at once.
+/// Bytes read or written at a time.
 const PIECE: usize = 1 << 20;
-/// Bytes written between two flushes. One flush of a gigabyte would make every flush of the log on the same disk wait
-/// for all of it.
+/// Bytes written between flushes. Flushing a gigabyte at once would stall every log flush on the same disk.
 const FLUSH_EVERY: u64 = 8 << 20;
 const SUFFIX: &str = ".snap";
 const TEMPORARY: &str = ".tmp";
 
-/// A snapshot in memory, checked.
+/// A verified snapshot in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Loaded {
     pub meta: SnapshotMeta,
     pub content: Bytes,
 }
 
-/// A handle on a snapshot; none only before it is filled.
+/// A handle to a snapshot. It is empty only until it is filled.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotFile(pub(crate) Option<Arc<Held>>);
 
-/// An open snapshot file whose head was checked. It stays readable when the file is pruned meanwhile.
+/// An open snapshot file with a verified header. It stays readable if the file is pruned meanwhile.
 #[derive(Debug)]
 pub(crate) struct Held {
     name: String,
     file: Box<dyn DiskFile>,
     head: SnapshotHeadV1,
-    /// Where the content begins.
+    /// Offset of the content.
     start: u64,
-    /// Whether the content was compared with its hash.
+    /// Whether the content has been verified against its hash.
     checked: AtomicBool,
 }
 
 impl Held {
-    /// Opens a file that exists and checks its head and length, not its content.
+    /// Opens an existing file and verifies its header and length, but not its content.
     pub(crate) fn open(disk: &dyn Disk, name: &str) -> Result<Self, StoreError> {
         let io = |e| StoreError::io("read", name, e);
         let damaged = |d| StoreError::damaged(name, "(snapshot)", place(name), d);
@@ -101,7 +101,7 @@ impl Held {
         SnapshotMeta { last_log_id: head.last.map(Into::into), last_membership: head.membership.into(), snapshot_id: head.id }
     }
 
-    /// Length of the head, in bytes.
+    /// Length of the header in bytes.
     pub(crate) fn start(&self) -> u64 {
         self.start
     }
@@ -111,14 +111,14 @@ impl Held {
         self.start + self.head.length
     }
 
-    /// Bytes of the file from `offset`, at most `length`.
+    /// Reads up to `length` bytes of the file at `offset`.
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
         let mut bytes = vec![0; length.min(self.total().saturating_sub(offset) as usize)];
         self.file.read_at(offset, &mut bytes).map_err(|e| StoreError::io("read", &self.name, e))?;
         Ok(bytes.into())
     }
 
-    /// Compares the content with its hash, once for this handle.
+    /// Verifies the content against its hash, once per handle.
     pub(crate) fn verify(&self) -> Result<(), StoreError> {
         if !self.checked.load(Ordering::Relaxed) {
             self.walk(|_| ())?;
@@ -126,7 +126,7 @@ impl Held {
         Ok(())
     }
 
-    /// The whole content, checked.
+    /// Reads and verifies the whole content.
     pub(crate) fn load(&self) -> Result<Loaded, StoreError> {
         let mut content = Vec::with_capacity(self.head.length as usize);
         self.walk(|piece| content.extend_from_slice(piece))?;
@@ -155,13 +155,13 @@ pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     /// Index of the newest durable snapshot.
     durable: watch::Sender<Option<u64>>,
-    /// The newest snapshot, opened once for all who send it.
+    /// The newest snapshot, opened once and shared by all senders.
     newest: Mutex<Option<Arc<Held>>>,
-    /// One snapshot gets its name at a time: one may be built while another is received.
+    /// Serializes renames, because one snapshot may be built while another is received.
     naming: Mutex<()>,
 }
 
-/// `snapshot-<20 digits>-<6 digits>`; sorts by index, then by number.
+/// Parses `snapshot-<20 digits>-<6 digits>` into a key that sorts by index, then by number.
 fn parse(name: &str) -> Option<(u64, u64)> {
     let (index, number) = name.strip_suffix(SUFFIX)?.strip_prefix("snapshot-")?.split_once('-')?;
     Some((index.parse().ok()?, number.parse().ok()?))
@@ -180,7 +180,7 @@ impl SnapshotStore {
     /// Cleans up after a crash and loads the newest snapshot.
     ///
     /// # Errors
-    /// When the newest snapshot is damaged: the log before it is gone, so an older one does not help.
+    /// Fails if the newest snapshot is damaged. An older one does not help, because the log after it has been purged.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<Loaded>), StoreError> {
         let store = Self { disk, durable: watch::Sender::new(None), newest: Mutex::new(None), naming: Mutex::new(()) };
         let names = store.disk.list().map_err(|e| StoreError::io("list", "snapshots", e))?;
@@ -211,7 +211,7 @@ impl SnapshotStore {
         Ok(names)
     }
 
-    /// A handle on the newest snapshot. Reads its head at most, so that it may be called where commands are applied.
+    /// Returns a handle to the newest snapshot. It reads at most the header, so it may be called on the apply path.
     pub(crate) fn newest(&self) -> Result<Option<Arc<Held>>, StoreError> {
         let Some(name) = self.names()?.pop() else { return Ok(None) };
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -221,7 +221,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Writes a snapshot durably and opens the gate for purging what it covers.
+    /// Writes a snapshot durably, and allows the entries that it covers to be purged.
     pub(crate) fn save(&self, meta: &SnapshotMeta, content: &[u8]) -> Result<(), StoreError> {
         let temporary = format!("snapshot-{:020}{TEMPORARY}", meta.last_log_id.map_or(0, |id| id.index));
         let fail = |operation, e| StoreError::io(operation, &temporary, e);
@@ -246,7 +246,8 @@ impl SnapshotStore {
         self.publish(&temporary, meta)
     }
 
-    /// Makes the received snapshot, whole and flushed under [`RECEIVING`], the newest one. The gate for purging opens.
+    /// Makes the complete, flushed file [`RECEIVING`] the newest snapshot, and allows the entries that it covers to be
+    /// purged.
     pub(crate) fn adopt(&self, meta: &SnapshotMeta) -> Result<(), StoreError> {
         self.publish(RECEIVING, meta)
     }
@@ -281,7 +282,7 @@ impl SnapshotStore {
     }
 }
 
-/// The head of a snapshot file as a record; the content follows it.
+/// Encodes a snapshot file's header as a record. The content follows it.
 pub(crate) fn seal_head(meta: &SnapshotMeta, content: &[u8]) -> Vec<u8> {
     let head = SnapshotHeadV1 {
         id: meta.snapshot_id.clone(),
@@ -293,7 +294,7 @@ pub(crate) fn seal_head(meta: &SnapshotMeta, content: &[u8]) -> Vec<u8> {
     encode(Kind::Snapshot, 0, &head)
 }
 
-/// The head at the start of `bytes` and its length.
+/// Decodes the header at the start of `bytes`, and returns it with its length.
 fn split_head(bytes: &[u8]) -> Result<(SnapshotHeadV1, u64), Damage> {
     let length = bytes.get(8..12).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes).ok_or(Damage::Short(bytes.len()))?;
     let end = record::HEADER.saturating_add(length as usize);

@@ -1,7 +1,8 @@
-//! Between openraft and a [`Machine`]: decodes commands, applies them, builds and installs snapshots.
+//! Adapts a [`Machine`] to openraft: decodes and applies commands, and builds and installs snapshots.
 //!
-//! The state lives in memory. After a restart it is the newest snapshot plus the log that follows, so nothing here is
-//! flushed on the apply path, and [`applied_state`](RaftStateMachine::applied_state) never reports more than snapshots and log hold.
+//! The state lives in memory and is rebuilt at startup from the newest snapshot and the log after it. Nothing is
+//! flushed on the apply path, and [`applied_state`](RaftStateMachine::applied_state) never reports more than the
+//! snapshots and the log hold.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,7 +20,7 @@ use super::runtime::Mark;
 use super::snapshots::{Held, Loaded, RECEIVING, SnapshotFile, SnapshotStore};
 use super::types::{Answers, Batch, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
 
-/// The replicated state and where it stands in the log.
+/// The replicated state and its position in the log.
 pub(crate) struct StateMachine<M: Machine> {
     machine: M,
     last: Option<LogId>,
@@ -28,15 +29,15 @@ pub(crate) struct StateMachine<M: Machine> {
     applied: watch::Sender<u64>,
     fatal: Fatal,
     io: IoMode,
-    /// Makes snapshot ids unique within this run; the log id in them does the rest.
+    /// Counter that makes snapshot ids unique within this run. The log id makes them unique across runs.
     built: u64,
 }
 
 impl<M: Machine> StateMachine<M> {
-    /// A state machine at `newest`, or at the beginning.
+    /// Creates a state machine from the snapshot `newest`, or an empty one.
     ///
     /// # Errors
-    /// What the machine said about the snapshot.
+    /// Returns the machine's error if it refuses the snapshot.
     pub(crate) fn new(
         machine: M,
         newest: Option<Loaded>,
@@ -68,7 +69,7 @@ impl<M: Machine> StateMachine<M> {
         self.applied.send_replace(index);
     }
 
-    /// Decodes all before applying any: a batch is applied whole or not at all.
+    /// Decodes all commands before applying any, so that a batch is applied entirely or not at all.
     // The size of the error is openraft's choice; every method of its traits returns it.
     #[allow(clippy::result_large_err)]
     fn apply_batch(&mut self, id: LogId, batch: &Batch) -> Result<Answers, StorageError> {
@@ -76,7 +77,7 @@ impl<M: Machine> StateMachine<M> {
         for (n, bytes) in batch.0.iter().enumerate() {
             match rmp_serde::from_slice::<M::Command>(&bytes.0) {
                 Ok(command) => commands.push(command),
-                // Skipping it would give this server another history than its peers.
+                // Skipping the command would make this server's history diverge from its peers'.
                 Err(e) => {
                     let reason = format!(
                         "command {n} of log entry {} does not decode: {e}; this binary is older than the command or the \
@@ -90,7 +91,7 @@ impl<M: Machine> StateMachine<M> {
         if planted("half-batch") && commands.len() > 1 {
             commands.pop();
         }
-        // openraft 0.9.25 does not notice a panic here until the next command, and the proposer would wait in vain.
+        // openraft 0.9.25 does not notice a panic here until the next command, and the proposer would wait forever.
         let applied = guarded("apply a command", || Ok(commands.into_iter().map(|c| self.machine.apply(id.index, c)).collect()));
         let answers: Vec<M::Answer> = applied.map_err(|reason| {
             self.fail(ErrorSubject::Apply(id), ErrorVerb::Write, format!("log entry {} was not applied: {reason}", id.index))
@@ -104,7 +105,7 @@ impl<M: Machine> StateMachine<M> {
     }
 }
 
-/// Runs the machine's code, turning a panic in it into a reason to stop: the state may be half changed.
+/// Runs the machine's code and turns a panic into a fatal error, because the state may be half updated.
 fn guarded<T>(what: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let said = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
@@ -117,7 +118,7 @@ fn snapshot_error(fatal: &Fatal, verb: ErrorVerb, e: &StoreError) -> StorageErro
     StorageIOError::new(ErrorSubject::Snapshot(None), verb, openraft::AnyError::error(e.chain())).into()
 }
 
-/// The mark of a snapshot: its last entry and the membership it carries.
+/// Summarizes a snapshot by its last entry and its membership.
 pub(crate) fn mark(meta: &SnapshotMeta) -> Option<Mark> {
     let voters = Some(meta.last_membership.membership().get_joint_config().clone());
     meta.last_log_id.map(|id| Mark { voters, ..id.into() })
@@ -177,7 +178,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotFile>) -> Result<(), StorageError> {
         if self.last > meta.last_log_id {
-            // Installing it would take back what was applied and answered.
+            // Installing it would roll back commands that were already applied and acknowledged.
             tracing::warn!(snapshot = %meta, "ignored a snapshot older than the applied state");
             return Ok(());
         }
@@ -186,7 +187,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         };
         let received = held.name() == RECEIVING;
         let loaded = self.io.run(move || held.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
-        // The machine checks the content first: a snapshot it refuses must not become the one a restart begins with.
+        // Restore before saving, so that a snapshot the machine refuses never becomes the one that a restart loads.
         if let Err(reason) = guarded("restore a snapshot", || self.machine.restore(&loaded.content)) {
             let reason = format!("the state refuses snapshot {}: {reason}", meta.snapshot_id);
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
@@ -194,7 +195,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         let (snapshots, copy) = (self.snapshots.clone(), meta.clone());
         let saved = self.io.run(move || if received { snapshots.adopt(&copy) } else { snapshots.save(&copy, &loaded.content) }).await;
         saved.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
-        // Readers see it only now: what they saw must not be gone after a restart.
+        // Publish only after saving, so that a restart cannot lose state that readers have seen.
         self.restored(meta);
         Ok(())
     }
@@ -211,7 +212,7 @@ fn handle(held: Arc<Held>) -> Snapshot<Types> {
     Snapshot { meta: held.meta(), snapshot: Box::new(SnapshotFile(Some(held))) }
 }
 
-/// A state captured at one moment, written out while newer entries are applied.
+/// Writes out a captured state while newer entries are being applied.
 pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,
     /// In a mutex only because openraft wants the builder to be `Sync`.
@@ -235,7 +236,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             snapshots.newest()
         });
         let newest = built.await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
-        // Of what was built only the id matters to openraft; one received meanwhile may be newer.
+        // openraft uses only the built snapshot's id. The file may be a newer one that was received meanwhile.
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(SnapshotFile(newest)) })
     }
 }

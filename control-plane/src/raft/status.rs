@@ -1,4 +1,4 @@
-//! Where a node stands, for people and for metrics.
+//! A Raft node's status, for display and metrics.
 
 use std::collections::BTreeMap;
 
@@ -7,46 +7,46 @@ use serde::Serialize;
 
 use super::clock::Clock;
 
-/// The part a server plays.
+/// A server's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Receives the log, has no vote.
+    /// Receives the log but has no vote.
     Learner,
     /// Follows a leader.
     Follower,
-    /// Stands for election.
+    /// Is campaigning in an election.
     Candidate,
-    /// Leads.
+    /// Is the leader.
     Leader,
     /// Has stopped.
     Stopped,
 }
 
-/// A moment of one node.
+/// A point-in-time view of one Raft node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// This server.
+    /// This server's id.
     pub node_id: u64,
-    /// Its part.
+    /// The server's role.
     pub role: Role,
-    /// The term it is in.
+    /// The current term.
     pub term: u64,
-    /// The leader it follows, when known.
+    /// The current leader, if known.
     pub leader: Option<u64>,
-    /// Last entry in its log.
+    /// Index of the last log entry.
     pub last_log: Option<u64>,
-    /// Last entry applied to its state.
+    /// Index of the last applied entry.
     pub applied: Option<u64>,
-    /// Last entry covered by its newest snapshot.
+    /// Index of the last entry that the newest snapshot covers.
     pub snapshot: Option<u64>,
-    /// Last entry purged from its log.
+    /// Index of the last purged entry.
     pub purged: Option<u64>,
-    /// Servers with a vote; of both configurations while a change is under way.
+    /// The voters, from both configurations during joint consensus.
     pub voters: Vec<u64>,
-    /// A change of the voters was begun and has not ended: the old and the new ones must both agree to everything.
+    /// A change of voters is in progress, so both the old and the new voters must agree to everything.
     pub changing: bool,
-    /// The entry by which the members are what they are. It holds for good once it is applied.
+    /// Index of the entry that defines the current membership. It is final once applied.
     pub members_since: Option<u64>,
     /// Address of every member, learners included.
     pub members: BTreeMap<u64, String>,
@@ -54,17 +54,19 @@ pub struct Status {
     pub replicated: BTreeMap<u64, Option<u64>>,
     /// On the leader: milliseconds since a quorum last confirmed it.
     pub quorum_age_ms: Option<u64>,
-    /// The longest silence of a leader, in milliseconds, before this server stands for election; follows `append_p99_ms`.
+    /// The maximum election timeout in milliseconds. It scales with `append_p99_ms`.
     pub election_timeout_ms: u64,
-    /// 99 of 100 recent flushes of this server's log took at most this many milliseconds.
+    /// The p99 of this server's recent log flushes, in milliseconds.
     pub append_p99_ms: u64,
-    /// Milliseconds since this server last heard the leader and had all that was committed by then; on the leader, since a quorum
-    /// last confirmed it. So old is what a read without confirmation sees; two election timeouts older at most, if that leader was cut
-    /// off from the majority together with this server. For so long it goes on.
+    /// Milliseconds since this server last heard from the leader and had applied everything committed by then. On the
+    /// leader, milliseconds since a quorum last confirmed it.
+    ///
+    /// This is the staleness of an unconfirmed read. The data can be up to two election timeouts older if this server
+    /// and its leader were partitioned from the majority together, because the leader keeps going for that long.
     pub leader_age_ms: Option<u64>,
-    /// Milliseconds since each other member last answered this server. Only the leader asks them all.
+    /// Milliseconds since each other member last responded to this server. Only the leader contacts all of them.
     pub contact_age_ms: BTreeMap<u64, u64>,
-    /// Why this server must stop, if it must.
+    /// The reason that this server must stop, if any.
     pub fatal: Option<String>,
 }
 
@@ -116,7 +118,8 @@ impl Status {
         }
     }
 
-    /// Whether this server has no vote, and knows it for good. One that was taken out at once is never told.
+    /// Whether this server's applied log shows that it is not a voter. A server that was removed in a single step never
+    /// learns this.
     pub fn is_voteless(&self) -> bool {
         self.members_since.is_some() && self.members_since <= self.applied && !self.voters.contains(&self.node_id)
     }

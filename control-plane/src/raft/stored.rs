@@ -1,7 +1,8 @@
-//! The frozen shapes of what is stored and sent: MessagePack with field names inside a [`record`](super::record).
+//! The stable formats of everything that Raft stores and sends: MessagePack with field names inside a
+//! [`record`](super::record).
 //!
-//! They are ours and not openraft's, so that a new openraft cannot change what is on disk. Fields may be added with
-//! `#[serde(default)]`; anything else is a new version next to the old one.
+//! They are separate from openraft's types, so that upgrading openraft cannot change the on-disk format. Fields may be
+//! added with `#[serde(default)]`. Any other change needs a new version alongside the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::record::{self, Damage, Kind};
 use super::types::{Batch, Blob, Entry, LogId, Membership, StoredMembership, Vote};
 
-/// The only version of every shape so far.
+/// The only version of every format so far.
 const V1: u16 = 1;
 
-/// Room that an encoded value begins with, in bytes; enough for most. From nothing it would move eight times.
+/// Initial buffer capacity in bytes, enough for most values. An empty buffer would be reallocated eight times.
 const ROOM: usize = 1 << 10;
 
-/// MessagePack with field names. The bytes have more room than they need: copy what is kept.
+/// Encodes as MessagePack with field names. The buffer has spare capacity, so copy it for long-term storage.
 pub(crate) fn named<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut bytes = Vec::with_capacity(ROOM);
     rmp_serde::encode::write_named(&mut bytes, value)?;
@@ -78,31 +79,31 @@ impl From<VoteV1> for Vote {
     }
 }
 
-/// Whose store this is; a store moved to another server must not vote there.
+/// The server that owns a store. A store that is moved to another server must not vote there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnerV1 {
     pub node: u64,
 }
 
-/// The number of a commit to the log's file; each is one higher than the one before.
+/// The sequence number of a commit to the log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GenerationV1 {
     pub number: u64,
 }
 
-/// The head of the journal.
+/// The journal's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalHeadV1 {
-    /// Whose journal it is.
+    /// The server that owns the journal.
     pub node: u64,
-    /// What the numbers of its records are combined with.
+    /// The value that record numbers are XORed with.
     pub salt: u64,
 }
 
-/// One record of the journal: what one flush made durable.
+/// One journal record: everything that one flush made durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalV1 {
-    /// The vote given, if one was.
+    /// The saved vote, if any.
     pub vote: Option<VoteV1>,
     /// The newest commit mark, if there is a new one.
     pub committed: Option<LogIdV1>,
@@ -113,7 +114,7 @@ pub(crate) struct JournalV1 {
 /// An entry as it is stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalEntryV1 {
-    /// Its index.
+    /// The entry's log index.
     pub index: u64,
     /// The sealed record of kind `Entry`.
     pub record: Blob,
@@ -121,7 +122,7 @@ pub(crate) struct JournalEntryV1 {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipV1 {
-    /// One set of voters, two while a change is under way.
+    /// One set of voters, or two during joint consensus.
     pub voters: Vec<BTreeSet<u64>>,
     /// Address of every member, learners included.
     pub addrs: BTreeMap<u64, String>,
@@ -176,7 +177,7 @@ impl From<EntryV1> for Entry {
     }
 }
 
-/// Decodes an entry found under `index` and checks that it says so itself.
+/// Decodes the entry stored under `index` and checks that its own index matches.
 pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, Damage> {
     let entry: EntryV1 = decode(Kind::Entry, index, bytes)?;
     if entry.id.index != index {
@@ -185,7 +186,7 @@ pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, Damage> {
     Ok(entry.into())
 }
 
-/// Membership with the log id it was decided at.
+/// A membership and the log id of the entry that set it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredMembershipV1 {
     pub at: Option<LogIdV1>,
@@ -204,7 +205,7 @@ impl From<StoredMembershipV1> for StoredMembership {
     }
 }
 
-/// The head of a snapshot; the content follows it in the file or message.
+/// A snapshot's header. The content follows it in the file or message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHeadV1 {
     pub id: String,

@@ -1,19 +1,19 @@
-//! Handing leadership over on purpose.
+//! Leadership transfer.
 //!
 //! ```text
 //! leader                                   voters                     target
-//!   | 1. wait: target nearly level            |                          |
-//!   | 2. Allow(target) ---------------------->| note it for one vote --->| the same, and greet the other voters
-//!   |    a quorum with the target agreed, the |                          |
-//!   |    others have had a moment to          |                          |
-//!   | 3. stop proposing, wait: target level   |                          |
+//!   | 1. wait: target nearly caught up        |                          |
+//!   | 2. Allow(target) ---------------------->| permit one vote -------->| the same, and connect to the other voters
+//!   |    a quorum with the target has agreed; |                          |
+//!   |    the rest had a moment to respond     |                          |
+//!   | 3. pause proposals, wait: caught up     |                          |
 //!   | 4. Lead(vote, last log id) ----------------------------------------| elect
-//!   |    <------------------------------------|<-- request for a vote ---|
-//!   | 5. it leads no more: what waited goes to the next one              |
-//!   | 6. a new leader is known                |                          |
+//!   |    <------------------------------------|<-- vote request ---------|
+//!   | 5. deposed: queued proposals go to the next leader                 |
+//!   | 6. the new leader is known              |                          |
 //! ```
-//! Nothing is stopped before the target and a quorum have agreed, so a hand-over that cannot work costs nothing. From
-//! step 3 on it is bounded by [`PAUSE`]; whatever fails, proposals are then taken again, here or by whoever was elected.
+//! Nothing is paused until the target and a quorum have agreed, so a transfer that cannot succeed costs nothing. From
+//! step 3 on, [`MAX_PAUSE`] bounds the transfer. Whatever fails, proposals then resume, here or on the elected server.
 //! The election itself is an ordinary one; see docs/adr/0007.
 
 use std::sync::Arc;
@@ -34,41 +34,41 @@ use super::runtime::Runtime;
 use super::stored::{LogIdV1, VoteV1, decode, encode};
 use super::types::{LogId, Raft, Vote};
 
-/// Longest wait for the target to come within [`NEARLY`] of the leader, while proposals go on.
+/// Timeout for the target to come within [`MAX_LAG`] entries of the leader, while proposals continue.
 const LEVEL: Duration = Duration::from_secs(1);
-/// Entries the target may miss when proposals stop; a single message carries as many.
+/// Number of entries that the target may lag when proposals pause. One message carries this many.
 const NEARLY: u64 = 256;
-/// Longest time proposals wait for the hand-over.
+/// Longest time that a transfer delays proposals.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
-/// How long the voters that are not needed may take to agree, and to answer the target. Proposals go on meanwhile, and the more
-/// may vote, the less the election waits for a slow one.
+/// How long to wait for voters beyond the quorum to agree and to respond to the target. Proposals continue meanwhile,
+/// and the more servers may vote, the less a slow one delays the election.
 const OTHERS: Duration = Duration::from_millis(50);
-/// How long a permission lives: until the pause is over.
+/// Lifetime of a transfer permission. It outlasts the pause.
 const PERMISSION: Duration = Duration::from_secs(2);
 
-/// What servers say to each other around an election, beside openraft's own requests.
+/// Election messages other than openraft's own requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Message {
-    /// Of a server that misses its leader: would you vote for me? Changes nothing.
+    /// Pre-vote from a server that has lost its leader. It changes no state.
     WouldVote {
-        /// Its last entry.
+        /// The sender's last entry.
         last: Option<LogIdV1>,
     },
-    /// Of the leader: let `target` be elected once although I lead.
+    /// From the leader: permit one vote for `target` despite the leader's lease.
     Allow {
         /// The leader's vote.
         leader: VoteV1,
-        /// The server that shall lead next.
+        /// The intended new leader.
         target: u64,
-        /// How long this holds, in milliseconds.
+        /// Lifetime of the permission in milliseconds.
         ttl_ms: u64,
     },
-    /// Of the leader to the target: stand for election now.
+    /// From the leader to the target: start an election now.
     Lead {
         /// The leader's vote.
         leader: VoteV1,
-        /// Its last entry; nothing follows it in its term.
+        /// The leader's last entry. No more follow in its term.
         last: Option<LogIdV1>,
     },
 }
@@ -84,7 +84,7 @@ impl Message {
         encode(Kind::Request, PeerRpc::Transfer as u64, &EnvelopeV1 { to, message: self.clone() }).into()
     }
 
-    /// Decodes a message meant for server `me`, sent by the authenticated server `from`.
+    /// Decodes a message addressed to server `me` from the authenticated server `from`.
     pub(crate) fn decode(me: u64, from: u64, body: &[u8]) -> Result<Self, PeerError> {
         let damaged = |d: Damage| PeerError::Refused(format!("Transfer request from server {from}: {d}"));
         let EnvelopeV1 { to, message } = decode(Kind::Request, PeerRpc::Transfer as u64, body).map_err(damaged)?;
@@ -100,11 +100,11 @@ impl Message {
     }
 }
 
-/// The answer to every [`Message`].
+/// The response to every [`ElectionMessage`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Consent {
     pub agreed: bool,
-    /// Why not.
+    /// The reason for a refusal.
     pub reason: String,
 }
 
@@ -124,7 +124,7 @@ impl Consent {
 }
 
 impl Elector {
-    /// Answers a [`Message`] of server `from`, whose identity the transport has proven.
+    /// Handles an [`ElectionMessage`] from server `from`, which the transport has authenticated.
     pub(crate) async fn handle(&self, me: u64, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
         let message = Message::decode(me, from, body)?;
         let stopped = |e: openraft::error::Fatal<u64>| PeerError::Stopped(e.to_string());
@@ -152,11 +152,11 @@ impl Elector {
         Ok(Consent::new(objection).encode())
     }
 
-    /// Asks all other voters what changes nothing, before this server is told to stand. A follower has spoken with its leader
-    /// only, and a handshake with the others takes milliseconds in which nobody would lead.
+    /// Sends a harmless pre-vote to all other voters, to open connections before the election. A follower has only
+    /// talked to its leader, and handshakes with the others would add milliseconds without a leader.
     async fn greet_all(&self, standing: &Standing, me: u64) {
         let question = Message::WouldVote { last: standing.last.map(Into::into) };
-        // The leader waits for the answer, also where one of them is dead.
+        // Keep this short: the leader waits for it even if one of the voters is dead.
         let ttl = (self.clock.call_ttl() / 2).min(OTHERS);
         let others = standing.voters().into_values().filter(|p| p.id != me);
         let answers: FuturesUnordered<_> = others.map(|p| self.ask(p, &question, ttl)).collect();
@@ -175,25 +175,25 @@ fn behind(standing: &Standing, me: u64, last: Option<LogId>) -> Option<String> {
     (standing.last < last).then(|| "it does not hold the whole log".to_owned())
 }
 
-/// How many entries `server` is known to hold, purged ones included.
+/// Returns how many entries `server` is known to hold, including purged ones.
 fn held(m: &RaftMetrics<u64, BasicNode>, server: u64) -> u64 {
     let held = m.replication.as_ref().and_then(|r| r.get(&server).copied().flatten());
     held.map_or(0, |id| id.index + 1)
 }
 
-/// One hand-over, on the leader.
+/// One leadership transfer, run on the leader.
 pub(crate) struct HandOver<'a> {
     pub id: u64,
     pub raft: &'a Raft,
     pub elector: &'a Elector,
     /// Held by the batcher around each entry it writes.
     pub gate: &'a Arc<Mutex<()>>,
-    /// Held around each change of the membership.
+    /// Held during each membership change.
     pub membership: &'a Mutex<()>,
 }
 
 impl HandOver<'_> {
-    /// Hands over to `to`, or to the most up-to-date other voter. Gives who leads then.
+    /// Transfers leadership to `to`, or to the most up-to-date other voter. Returns the new leader.
     pub(crate) async fn run(&self, to: Option<u64>) -> Result<u64, TransferError> {
         let _no_change = self.membership.try_lock().map_err(|_| TransferError::Busy)?;
         let standing = self.standing().await?;
@@ -208,7 +208,7 @@ impl HandOver<'_> {
             let lead = Message::Lead { leader: standing.vote.into(), last: standing.last.map(Into::into) };
             self.agree(&target, &lead).await?;
             self.deposed().await?;
-            // Nothing is appended here any more. Who proposed finds the next leader sooner than this server does for them.
+            // Nothing more is appended here. Release the proposers, which find the next leader faster on their own.
             drop(nothing_proposed);
             self.successor().await
         };
@@ -232,7 +232,7 @@ impl HandOver<'_> {
         Err(TransferError::NoLeader { leader })
     }
 
-    /// Finds the server that shall lead: nearly level, and let through by a quorum.
+    /// Selects a target that has nearly caught up and that a quorum has permitted.
     async fn prepare(&self, standing: &Standing, to: Option<u64>) -> Result<Peer, TransferError> {
         let mut refused = TransferError::NoOther;
         for target in self.choose(standing, to)? {
@@ -242,14 +242,14 @@ impl HandOver<'_> {
             };
             match ready.await {
                 Ok(()) => return Ok(target),
-                // While nothing is written, a dead server is as level as the others.
+                // Try the next candidate: without writes, a dead server appears as caught up as the others.
                 Err(e) => refused = e,
             }
         }
         Err(refused)
     }
 
-    /// `to`, or all other voters, those that hold most of the log first.
+    /// Returns `to`, or all other voters with the longest logs first.
     fn choose(&self, standing: &Standing, to: Option<u64>) -> Result<Vec<Peer>, TransferError> {
         let mut voters = standing.voters();
         if let Some(to) = to {
@@ -266,7 +266,7 @@ impl HandOver<'_> {
         held(&self.raft.metrics().borrow(), server)
     }
 
-    /// Waits until the target misses at most `lag` entries.
+    /// Waits until the target lags by at most `lag` entries.
     async fn wait_level(&self, target: u64, lag: u64, patience: Duration) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
         let last = || self.elector.last().map_or(0, |id| id.index + 1);
@@ -279,13 +279,13 @@ impl HandOver<'_> {
         }
     }
 
-    /// Has every voter let the target through its lease once; a quorum of them, the target among them, must agree.
+    /// Asks every voter to waive its lease once for the target. A quorum that includes the target must agree.
     async fn ask_all(&self, standing: &Standing, target: &Peer) -> Result<(), TransferError> {
         let leader = standing.vote;
         self.elector.allow(leader, target.id, PERMISSION);
         let ttl_ms = u64::try_from(PERMISSION.as_millis()).unwrap_or(u64::MAX);
         let allow = Message::Allow { leader: leader.into(), target: target.id, ttl_ms };
-        // The target asks the others before it answers, and may wait for one of them.
+        // The target contacts the other voters before it responds, and may wait for one of them.
         let ttl = self.elector.clock.call_ttl() + OTHERS;
         let others = standing.voters().into_values().filter(|p| p.id != self.id);
         let mut answers: FuturesUnordered<_> = others.map(|p| self.elector.ask(p, &allow, ttl)).collect();
@@ -298,7 +298,7 @@ impl HandOver<'_> {
                 Err(e) => reason = format!("server {id}: {e}"),
             }
             if agreed.contains(&target.id) && standing.is_quorum(&agreed) {
-                let _ = Runtime::timeout(OTHERS, answers.count()).await; // whoever is slower has no part in this vote
+                let _ = Runtime::timeout(OTHERS, answers.count()).await; // slower voters take no part in this election
                 return Ok(());
             }
         }
@@ -315,14 +315,14 @@ impl HandOver<'_> {
         Err(TransferError::Refused { target: target.id, reason })
     }
 
-    /// Waits until this server leads no more.
+    /// Waits until this server is no longer the leader.
     async fn deposed(&self) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
         let deposed = metrics.wait_for(|m| m.state != ServerState::Leader).await.map(drop);
         deposed.map_err(|_| TransferError::Fatal("openraft has ended".to_owned()))
     }
 
-    /// Waits until another server leads.
+    /// Waits until another server is the leader.
     async fn successor(&self) -> Result<u64, TransferError> {
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|m| m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)).await;

@@ -1,4 +1,4 @@
-//! The settings of a node. All servers of a cluster should use the same timers.
+//! Raft node settings. All servers of a cluster should use the same timers.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use super::clock::SCALE_MAX;
 use super::error::{StartError, StoreError};
 use super::runtime::{self, Runtime};
 
-/// Where disk work runs.
+/// Selects where disk I/O runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoMode {
-    /// On threads of its own, away from the runtime.
+    /// On separate threads, off the async runtime.
     Threads,
-    /// On the runtime itself: for the simulator, whose clock a thread would escape.
+    /// On the runtime itself. Used by the simulator, whose clock does not control other threads.
     Inline,
 }
 
@@ -36,42 +36,44 @@ impl IoMode {
     }
 }
 
-/// Timers and bounds.
+/// Timers and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// Pause between two heartbeats of the leader. Below half of `election_min`.
+    /// Interval between the leader's heartbeats. At most half of `election_min`.
     pub heartbeat: Duration,
-    /// Shortest silence of the leader before a server stands for election, on a fast disk: on a slow one both timeouts
-    /// grow, to ten times the p99 of this server's flushes or eight round trips, and to eight times these values at most
-    /// (`clock.rs`).
+    /// Minimum election timeout on a fast disk and network. Otherwise both timeouts grow to ten times the p99 of this
+    /// server's flushes or to eight round trips, up to eight times their configured values (`clock.rs`).
     pub election_min: Duration,
-    /// Longest such silence; each server draws between the two, anew for every term.
+    /// Maximum election timeout. Each server draws a random timeout between the two in every term.
     pub election_max: Duration,
     /// Entries after which a snapshot is taken.
     pub snapshot_every: u64,
-    /// Entries kept behind a snapshot, so that a peer that was away briefly needs no snapshot.
+    /// Entries retained before a snapshot's index, so that a briefly absent peer needs no snapshot.
     pub keep_logs: u64,
-    /// Longest time without progress in sending a snapshot to one peer; covers its installation there.
+    /// Timeout for a snapshot transfer that makes no progress. It includes installation on the peer.
     pub snapshot_ttl: Duration,
-    /// Bytes of snapshots that leave this server in a second, to all peers together.
+    /// Rate limit for outgoing snapshots in bytes per second, across all peers.
     pub snapshot_rate: u64,
-    /// Proposals that may wait; beyond it [`ProposeError::Overloaded`](super::ProposeError::Overloaded).
+    /// Maximum number of queued proposals. Further ones get
+    /// [`ProposeError::Overloaded`](super::ProposeError::Overloaded).
     pub queue: usize,
-    /// Longest wait of a proposal, a read or an administrative request.
+    /// Timeout for a proposal, a read or an administrative request.
     pub patience: Duration,
-    /// Where disk work runs.
+    /// Selects where disk I/O runs.
     pub io: IoMode,
 }
 
 impl Default for Tuning {
-    /// For real disks and networks.
+    /// Settings for real disks and networks.
     ///
-    /// The Raft paper (5.6) asks for broadcast time << election timeout << time between failures, and measures (9.3)
-    /// that 150 to 300 ms elect within a second and that a spread of 50 ms already makes split votes rare. etcd's tuning
-    /// guide puts the election timeout at ten round trips at least and the heartbeat at about one round trip. Servers of
-    /// one site are below 5 ms apart and one heartbeat must survive a busy machine, so: five heartbeats may be lost
-    /// before anyone stands, and disk and network are measured rather than assumed.
-    /// Votes that meet do not cost a round here: in one term openraft prefers the higher server id.
+    /// The Raft paper (5.6) requires broadcast time << election timeout << time between failures. It measures (9.3)
+    /// that 150 to 300 ms elects a leader within a second, and that a spread of 50 ms already makes split votes rare.
+    /// etcd's tuning guide recommends an election timeout of at least ten round trips and a heartbeat of about one.
+    /// Servers at one site are less than 5 ms apart, and a heartbeat must survive a busy machine. So five heartbeats
+    /// may be lost before an election starts, and disk and network latency are measured instead of assumed.
+    ///
+    /// Simultaneous candidacies do not cost an extra round, because within a term openraft prefers the higher server
+    /// id.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -89,7 +91,7 @@ impl Default for Tuning {
 }
 
 impl Tuning {
-    /// Timers for tests in one process, whose servers share the machine with many other tests.
+    /// Timers for in-process tests, whose servers share the machine with many other tests.
     pub fn fast() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -114,8 +116,8 @@ impl Tuning {
                 "`heartbeat` must not be zero and `election_min` {min:?} must be below `election_max` {max:?}"
             )));
         }
-        // Heartbeats and elections are driven by `election.rs`. What openraft still takes from these three are its limits
-        // on a call to a peer; the real ones are shorter and follow disk and network (`Clock::call_ttl`).
+        // `election.rs` drives heartbeats and elections. openraft uses these three values only as timeouts for peer
+        // calls. The effective timeouts are shorter and adapt to disk and network (`ElectionClock::call_ttl`).
         let call = ms(self.election_min * SCALE_MAX / 2);
         let config = Config {
             cluster_name: "optimus".to_owned(),
@@ -133,7 +135,7 @@ impl Tuning {
         config.validate().map_err(|e| StartError::Settings(e.to_string()))
     }
 
-    /// Waits for `work`, as long as the patience lasts.
+    /// Runs `work` with the request timeout. Returns `None` if it expires.
     pub(crate) async fn patiently<T>(&self, work: impl Future<Output = T> + Send) -> Option<T> {
         Runtime::timeout(self.patience, work).await.ok()
     }

@@ -1,4 +1,4 @@
-//! The types openraft is instantiated with, and our names for them.
+//! The type configuration for openraft, and aliases for its types.
 
 use std::any::Any;
 use std::fmt;
@@ -12,7 +12,8 @@ use super::runtime::Runtime;
 use super::snapshots::SnapshotFile;
 
 openraft::declare_raft_types!(
-    /// Our instance of openraft. It does not depend on the [`Machine`](super::Machine): commands travel encoded.
+    /// The openraft type configuration. It does not depend on the [`Machine`](super::Machine), because commands are
+    /// passed in encoded form.
     pub Types:
         D = Batch,
         R = Answers,
@@ -33,11 +34,11 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, BasicNode>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
 
-/// What one log entry carries: many encoded commands, so that they share one entry and one flush.
+/// The payload of a log entry: many encoded commands that share one flush.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch(pub Arc<Vec<Blob>>);
 
-/// Bytes that are stored as bytes; serde would store a `Vec<u8>` as a list of numbers.
+/// Bytes that serialize as a byte string. serde would serialize a `Vec<u8>` as a list of numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Blob(pub Bytes);
 
@@ -66,9 +67,9 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// The answers to one batch on their way from `apply` to the proposer in the same process.
+/// The responses to one batch, passed from `apply` to the proposer in the same process.
 ///
-/// It holds a `Vec<M::Answer>` whose type openraft need not know. It never leaves the process, so it does not encode.
+/// It holds a type-erased `Vec<M::Response>`. It never leaves the process, so it cannot be serialized.
 #[derive(Default)]
 pub struct Answers(pub(crate) Option<Box<dyn Any + Send + Sync>>);
 

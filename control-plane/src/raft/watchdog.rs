@@ -1,8 +1,8 @@
-//! Notices a Raft core that has died without saying so, or that hangs: nothing else would, and a server that neither
-//! leads nor follows nor exits is worse than one that is gone.
+//! Detects a Raft core that hangs or has died silently. Nothing else would notice, and a server that neither leads,
+//! follows nor exits is worse than a dead one.
 //!
-//! Once a second it asks the core a question any living core answers at once. A core that waits for the disk is not stuck:
-//! openraft 0.9 waits for each flush, and a disk may take its time.
+//! Once per second, the watchdog sends a probe that a live core answers immediately. A core that is waiting for the
+//! disk is not stuck: openraft 0.9 waits for each flush, and disks can be slow.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,18 +13,20 @@ use tokio::sync::watch;
 use super::fatal::Fatal;
 use super::runtime::Runtime;
 
-/// Pause between two questions; also the unit of the bounds below. A pause of the whole process counts as one.
+/// Interval between probes, and the unit of the limits below. A pause of the whole process counts as one tick.
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks without an answer, and without the log store being at work, after which the core is stuck.
+/// The core is stuck after this many ticks without a response while the log store is idle.
 const SILENT: u32 = 5;
-/// Ticks without an answer after which a disk that does not come back is taken for dead.
+/// The disk is considered dead after this many ticks without a response.
 const SLOW: u32 = 60;
-/// Ticks in which nothing that is committed gets applied. Far longer: restoring a large snapshot takes its time.
+/// Limit on ticks in which no committed entry is applied. It is much longer, because restoring a large snapshot takes
+/// time.
 const UNAPPLIED: u32 = 300;
 
-/// Watches until told to stop, or until it has raised the signal.
+/// Runs until `stop`, or until the fatal signal is raised.
 ///
-/// `ask` gives the committed index, `busy` says whether the core waits for the log store, `each` runs once a tick.
+/// `probe` returns the committed index, `busy` returns whether the core is waiting for the log store, and `on_tick`
+/// runs once per tick.
 pub(crate) async fn watch<A, E>(
     ask: impl Fn() -> A,
     busy: impl Fn() -> bool,
@@ -81,7 +83,8 @@ mod tests {
 
     use super::*;
 
-    /// What the core does in each of its first seconds, and for ever after the last one given.
+    /// Runs the watchdog against a core whose behaviour is a function of the elapsed seconds. Returns the end time and
+    /// the fatal reason.
     async fn after(core: impl Fn(u64) -> Option<Result<u64, String>>, busy: impl Fn(u64) -> bool, applied: u64) -> (u64, Option<String>) {
         let (fatal, began) = (Fatal::new(), tokio::time::Instant::now());
         let second = || began.elapsed().as_secs();
@@ -106,9 +109,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_living_core_and_a_slow_flush_are_left_alone() {
         assert_eq!(after(|_| Some(Ok(7)), |_| false, 7).await, (1000, None));
-        // A flush of 30 seconds, then all is well.
+        // One flush takes 30 seconds.
         assert_eq!(after(|s| (!(10..40).contains(&s)).then_some(Ok(7)), |s| (10..40).contains(&s), 7).await, (1000, None));
-        // Pauses of four seconds without a reason the watchdog knows.
+        // Unexplained pauses of four seconds.
         assert_eq!(after(|s| (s % 10 > 4).then_some(Ok(7)), |_| false, 7).await, (1000, None));
     }
 

@@ -1,13 +1,13 @@
-//! Segments: what was committed between two exports, in files that name what they hold.
+//! The log archive: segment files with the entries committed between exports, for point-in-time recovery.
 //!
 //! ```text
-//! DIR/server-<id>/base-<index>-<time>.age    an export, where a chain begins
-//! DIR/server-<id>/segment-<from>-<to>.age    entries from..=to; holds the hash of the file before it
+//! DIR/server-<id>/base-<index>-<time>.age    an export, which starts a chain
+//! DIR/server-<id>/segment-<from>-<to>.age    entries from..=to, and the hash of the previous file
 //! ```
-//! Small segments are joined to one, which takes their place in the chain. For a while they are there as well.
+//! Small segments are merged into one that replaces them in the chain. The originals remain for a while.
 //!
-//! Every server archives for itself, so that no hand-over can lose an entry; chains of several servers overlap, and
-//! where they do they must say the same.
+//! Every server keeps its own archive, so that a leader change cannot lose an entry. The servers' chains overlap, and
+//! must agree where they do.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -25,22 +25,22 @@ use super::crypt::{CryptError, Key, Lock};
 use crate::raft::LogEntry;
 
 const SUFFIX: &str = ".age";
-/// Most files of one archive that are looked at.
+/// Maximum number of files listed in one archive directory.
 const FILES_MAX: usize = 1_000_000;
 
-/// What a segment says of itself.
+/// A segment's header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentHead {
     pub cluster: ClusterId,
-    /// The server that wrote it.
+    /// The server that wrote the segment.
     pub server: u64,
-    /// First index in it.
+    /// Index of the first entry.
     pub from: u64,
-    /// Last index in it.
+    /// Index of the last entry.
     pub to: u64,
-    /// Earliest and latest time of its commands; unset when it holds none.
+    /// Earliest and latest time of the segment's commands; unset if it has none.
     pub times: Option<(Timestamp, Timestamp)>,
-    /// BLAKE3 of the file before it in its server's chain, as it is on disk.
+    /// BLAKE3 of the previous file in this server's chain, as stored on disk.
     pub previous: [u8; 32],
 }
 
@@ -51,7 +51,7 @@ struct StoredEntry {
     commands: Vec<Piece>,
 }
 
-/// Bytes that are stored as bytes.
+/// Bytes that serialize as a byte string.
 #[derive(Serialize, Deserialize)]
 struct Piece(#[serde(with = "bytes_as_bytes")] Vec<u8>);
 
@@ -80,13 +80,13 @@ mod bytes_as_bytes {
     }
 }
 
-/// When a command was proposed; its other fields are not looked at.
+/// Decodes only the proposal time of a command.
 #[derive(Deserialize)]
 struct OnlyAt {
     at: Timestamp,
 }
 
-/// When a command was proposed; `None` when the bytes are no command.
+/// Returns when a command was proposed, or `None` if the bytes are not a command.
 pub(crate) fn time_of(command: &[u8]) -> Option<Timestamp> {
     rmp_serde::from_slice::<OnlyAt>(command).ok().map(|c| c.at)
 }
@@ -98,7 +98,7 @@ pub(crate) fn times_of(entries: &[LogEntry]) -> Option<(Timestamp, Timestamp)> {
     Some(times.fold((first, first), |(min, max), at| (min.min(at), max.max(at))))
 }
 
-/// A segment as bytes.
+/// Encodes and encrypts a segment.
 pub(crate) fn seal(lock: &Lock, head: &SegmentHead, entries: &[LogEntry]) -> Result<Vec<u8>, CryptError> {
     let stored =
         |e: &LogEntry| StoredEntry { term: e.term, index: e.index, commands: e.commands.iter().map(|c| Piece(c.to_vec())).collect() };
@@ -106,10 +106,10 @@ pub(crate) fn seal(lock: &Lock, head: &SegmentHead, entries: &[LogEntry]) -> Res
     container::write(Vec::new(), lock, SEGMENT, head, &content)
 }
 
-/// Reads and checks a segment: its entries follow one another and are those its head names.
+/// Reads a segment and verifies that its entries are consecutive and match its header.
 ///
 /// # Errors
-/// [`ReadError`], for anything that is not exactly what was written.
+/// [`ReadError`] if the file is not exactly as it was written.
 pub fn read_segment(path: &Path, key: &Key) -> Result<(SegmentHead, Vec<LogEntry>), ReadError> {
     let file = fs::File::open(path).map_err(ReadError::Open)?;
     let (head, content): (SegmentHead, _) = container::read(BufReader::with_capacity(64 << 10, file), key, SEGMENT)?;
@@ -123,10 +123,10 @@ pub fn read_segment(path: &Path, key: &Key) -> Result<(SegmentHead, Vec<LogEntry
     Ok((head, stored.into_iter().map(entry).collect()))
 }
 
-/// A file of an archive, by its name.
+/// An archive file, as described by its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Named {
-    /// An export that holds everything up to `index`, taken at a time.
+    /// An export that covers everything up to `index`, taken at time `at`.
     Base { index: u64, at: Timestamp },
     /// Entries `from..=to`.
     Segment { from: u64, to: u64 },
@@ -151,7 +151,7 @@ impl Named {
         }
     }
 
-    /// Last index it covers.
+    /// The last index that the file covers.
     pub fn end(self) -> u64 {
         match self {
             Self::Base { index, .. } => index,
@@ -160,7 +160,7 @@ impl Named {
     }
 }
 
-/// Why an archive cannot bring a state further.
+/// Error from reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error("failed to list the archive {}", path.display())]
@@ -191,8 +191,8 @@ pub enum ArchiveError {
     Differs { path: PathBuf, index: u64 },
 }
 
-/// The order of one server's files, as they were written: a base at the index where a segment ends came after it, and so did a
-/// segment that others were joined to.
+/// Sort key that puts one server's files in write order. A base comes after the segment that ends at its index, and a
+/// merged segment after its parts.
 pub(crate) fn in_order(named: &Named) -> (u64, bool, Reverse<u64>) {
     match named {
         Named::Base { index, .. } => (*index, true, Reverse(0)),
@@ -200,9 +200,9 @@ pub(crate) fn in_order(named: &Named) -> (u64, bool, Reverse<u64>) {
     }
 }
 
-/// Those of one server's files, which are [`in_order`], that were joined to another of them.
+/// Returns the segments that were merged into another one. `files` must be one server's files in [`write_order`].
 pub(crate) fn joined(files: &[Named]) -> Vec<Named> {
-    let mut first = u64::MAX; // of the segments that end later
+    let mut first = u64::MAX; // lowest start among the segments that end later
     let mut is_joined = |named: &Named| match named {
         Named::Base { .. } => false,
         Named::Segment { from, .. } => {
@@ -214,7 +214,7 @@ pub(crate) fn joined(files: &[Named]) -> Vec<Named> {
     files.iter().rev().copied().filter(|named| is_joined(named)).collect()
 }
 
-/// A segment file and the file it was written after.
+/// A segment file and its predecessor in the chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Listed {
     server: u64,
@@ -224,27 +224,27 @@ struct Listed {
     before: Option<PathBuf>,
 }
 
-/// The segments below some directories, by their names.
+/// The segments in a set of directories, listed by name.
 #[derive(Debug)]
 pub struct Archive {
     segments: Vec<Listed>,
     cluster: ClusterId,
 }
 
-/// What reading an archive found.
+/// The result of [`Archive::walk`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Walk {
-    /// Last index that was given to the caller.
+    /// The last index that was passed to the caller.
     pub reached: u64,
-    /// The caller wanted no more.
+    /// The caller asked to stop.
     pub stopped: bool,
 }
 
 impl Archive {
-    /// Lists the archives below `dirs`: each is what `--archive-dir` named, or one server's directory in it.
+    /// Lists the archives in `dirs`. Each is an `--archive-dir` directory or one server's subdirectory of it.
     ///
     /// # Errors
-    /// A directory that cannot be read, or holds no segment.
+    /// Fails if a directory cannot be read or contains no segment.
     pub fn open(dirs: &[PathBuf], cluster: ClusterId) -> Result<Self, ArchiveError> {
         let mut segments = Vec::new();
         for dir in dirs {
@@ -263,16 +263,17 @@ impl Archive {
                 return Err(ArchiveError::Empty { path: dir.clone() });
             }
         }
-        // Longer segments first, so that a shorter one of another server is compared rather than a hole.
+        // Longer segments first, so that another server's shorter segment is compared instead of leaving a gap.
         segments.sort_by(|a, b| (a.from, Reverse(a.to), &a.path).cmp(&(b.from, Reverse(b.to), &b.path)));
         Ok(Self { segments, cluster })
     }
 
-    /// Gives every entry after `after` up to `upto`, in order and once, until `wants` says no. Each file that is used is decrypted and
-    /// checked whole, its chain too, and entries that several servers archived are compared.
+    /// Passes each entry in `after + 1..=upto` to `wants`, in order and once, until it returns false. Every file used
+    /// is decrypted and fully verified, including its link in the chain, and entries that several servers archived are
+    /// compared.
     ///
     /// # Errors
-    /// [`ArchiveError`]; a gap only when an entry behind it exists and is wanted.
+    /// See [`ArchiveError`]. A gap is an error only if a wanted entry exists after it.
     pub fn walk<E: From<ArchiveError>>(
         &self,
         after: u64,
@@ -281,7 +282,7 @@ impl Archive {
         mut wants: impl FnMut(LogEntry) -> Result<bool, E>,
     ) -> Result<Walk, E> {
         let mut reached = after;
-        // Of entries that a later file may hold again.
+        // Hashes of entries that a later file may contain again.
         let mut hashes: BTreeMap<u64, [u8; 32]> = BTreeMap::new();
         for listed in self.segments.iter().filter(|s| s.to > after) {
             if reached >= upto {
@@ -322,7 +323,7 @@ impl Archive {
         if head.cluster != self.cluster {
             return Err(ArchiveError::Cluster { path: path(), found: head.cluster, expected: self.cluster });
         }
-        // The first file of a directory has nothing before it once older ones were cleared away.
+        // A directory's first file has no predecessor once older files have been pruned.
         if let Some(before) = &listed.before {
             let hash = hash_file(before).map_err(|source| ArchiveError::List { path: before.clone(), source })?;
             if hash != head.previous {
@@ -332,7 +333,7 @@ impl Archive {
         Ok(entries)
     }
 
-    /// Index of the last entry that any file names.
+    /// Index of the last entry, according to the file names.
     pub fn end(&self) -> u64 {
         self.segments.iter().map(|s| s.to).max().unwrap_or(0)
     }
@@ -398,7 +399,7 @@ fn list(dir: &Path, server: u64, into: &mut Vec<Listed>) -> Result<(), ArchiveEr
     let mut before: Option<(u64, PathBuf)> = None;
     for (named, path) in files {
         if let Named::Segment { from, to } = named {
-            // Where indexes are missing, the gap is what is told, unless another server has them.
+            // If indexes are missing, skip the chain check and report a gap instead, unless another server has them.
             let written_after = before.take().filter(|(end, _)| end + 1 == from).map(|(_, path)| path);
             into.push(Listed { server, from, to, path: path.clone(), before: written_after });
         }

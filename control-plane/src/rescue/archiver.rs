@@ -1,9 +1,9 @@
-//! The task that archives: follows what is applied on this server and writes it out in segments.
+//! The archiver task: writes the entries applied on this server to archive segments.
 //!
-//! It reads the log store, so nothing waits for it and nothing is lost when it is slow. Where the log was purged before
-//! it came by, it says so by beginning a new chain with an export.
+//! It reads from the log store, so it blocks nothing and loses nothing by being slow. If the log was purged before it
+//! was archived, the archiver starts a new chain with an export.
 //!
-//! What changes is on the disk within a second. That makes small files, so those of a minute are joined to one.
+//! Changes reach the disk within a second. That produces small files, so each minute's segments are merged into one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,28 +23,28 @@ use crate::consensus::CoreMachine;
 use crate::raft::{LogEntry, RaftNode, StoreError};
 use crate::store::Store;
 
-/// What is new waits so long for more: the rest of a second is for the disk.
+/// How long new entries wait for more. The rest of the second is left for the disk.
 const WRITE_AFTER: Duration = Duration::from_millis(700);
-/// All since the last segment that stays becomes one at this size of its commands, or at this age.
+/// The pending segments are merged once their commands reach this size or age.
 const SEGMENT_BYTES: usize = 4 << 20;
 const SEGMENT_AGE: Duration = Duration::from_secs(60);
-/// A new base is written so often, so that a restore need not replay for ever and old segments can go.
+/// Interval between new bases, which bounds replay time on restore and lets old segments be deleted.
 pub const BASE_EVERY: Span = Span::secs(24 * 3600);
 /// Bytes read from the log at once.
 const READ_BYTES: usize = 1 << 20;
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
-/// Longest time between two looks. Changes bring one at once.
+/// Maximum time between passes. A state change triggers one immediately.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Bytes of a file read at once.
+/// Bytes read from a file at a time.
 const PIECE: usize = 256 << 10;
 
-/// How to archive.
+/// Archive settings.
 #[derive(Debug, Clone)]
 pub struct ArchiveOptions {
     pub dir: PathBuf,
     pub lock: Lock,
-    /// How far back a restore may reach; older files go.
+    /// Retention period: how far back a restore can reach. Older files are deleted.
     pub keep: Span,
 }
 
@@ -71,22 +71,24 @@ pub(crate) struct Archiver {
     figures: Figures,
     chain: Option<Link>,
     young: Young,
-    /// Segments that the last one which stays was made of. They go with the next: whoever copies the directory may have listed them.
+    /// The parts of the last merged segment. They are deleted at the next merge, because a tool that copies the
+    /// directory may have listed them.
     joined: Vec<Named>,
 }
 
-/// What was read since the last segment that stays.
+/// The entries read since the last merged segment.
 #[derive(Default)]
 struct Young {
     entries: Vec<LogEntry>,
     bytes: usize,
-    /// When the first of them was read, on the monotonic clock.
+    /// When the first entry was read, on the monotonic clock.
     opened: Duration,
-    /// So many are written already, in these segments; and BLAKE3 of the file before those.
+    /// The number of entries already written, the segments that hold them, and the BLAKE3 of the file before those
+    /// segments.
     written: usize,
     segments: Vec<Named>,
     before: [u8; 32],
-    /// When the first of the others was read.
+    /// When the first unwritten entry was read.
     since: Duration,
 }
 
@@ -117,7 +119,7 @@ struct Link {
     hash: [u8; 32],
     /// When the newest base was taken.
     base: Timestamp,
-    /// Whether a segment follows it.
+    /// Whether a segment follows the newest base.
     grown: bool,
 }
 
@@ -126,7 +128,7 @@ impl Archiver {
         Archiver { node, store, disk, lock, keep, figures, chain: None, young: Young::default(), joined: Vec::new() }
     }
 
-    /// Runs until `shutdown`, and then writes out what it has.
+    /// Runs until `shutdown`, then writes out the pending entries.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let clock = self.store.env.clock.clone();
         let mut applied = self.store.applied();
@@ -153,12 +155,14 @@ impl Archiver {
         }
     }
 
-    /// What was read is read again, as a failure may have come from any of it. What was joined goes when the chain is opened.
+    /// Discards the in-memory state after a failure, which any of it may have caused. Merged segments are cleaned up
+    /// when the chain is reopened.
     pub(super) fn forget(&mut self) {
         (self.chain, self.young, self.joined) = (None, Young::default(), Vec::new());
     }
 
-    /// Reads what is new and writes what is due. Gives when something will be by itself: not before anything changes, if none.
+    /// Reads new entries and writes those that are due. Returns the time until the next write is due, or `None` if
+    /// nothing is pending.
     pub(super) async fn step(&mut self, last: bool) -> Result<Option<Duration>, ArchiverError> {
         let Some(cluster) = self.store.state().cluster.as_ref().map(|c| c.id) else { return Ok(None) };
         if self.chain.is_none() {
@@ -185,14 +189,14 @@ impl Archiver {
         Ok(self.young.is_new().then(|| WRITE_AFTER.saturating_sub(now.saturating_sub(self.young.since))))
     }
 
-    /// Reads on, up to an index. False: the log was purged before that.
+    /// Reads further entries up to `upto`. Returns false if the log was purged past the next entry.
     async fn read(&mut self, upto: u64) -> Result<bool, ArchiverError> {
         loop {
             let end = self.chain.map_or(0, |link| link.end);
             let next = self.young.entries.last().map_or(end, |entry| entry.index) + 1;
             let read = self.node.read_entries(next, upto, READ_BYTES).await?;
             match read.first() {
-                // The log behind a snapshot may be empty.
+                // The log after a snapshot may be empty.
                 None => return Ok(next > self.purged()),
                 Some(first) if first.index != next => return Ok(false),
                 Some(_) => self.young.push(read, self.store.env.clock.monotonic()),
@@ -207,7 +211,7 @@ impl Archiver {
         self.node.status().purged.unwrap_or(0)
     }
 
-    /// The chain as it is on disk.
+    /// Reads the tip of the chain from disk.
     async fn open(&self, cluster: ClusterId) -> Result<Option<Link>, ArchiverError> {
         let mark = format!("cluster-{cluster}");
         let found = self.work(move |disk| {
@@ -242,11 +246,12 @@ impl Archiver {
         Ok(newest.zip(base).map(|(newest, base)| link(newest, base)))
     }
 
-    /// Writes an export of the state now, where a chain begins. What leads up to it comes first, so that earlier ones go on from there.
+    /// Writes an export of the current state as a new base. The entries before it are archived first, so that restores
+    /// from earlier bases can continue through it.
     pub(super) async fn base(&mut self, cluster: ClusterId) -> Result<(), ArchiverError> {
         let Some((head, state)) = ExportHead::now(&self.store) else { return Err(ArchiverError::Lost) };
         if self.chain.is_some() {
-            self.read(head.covers).await?; // as far as it was not purged
+            self.read(head.covers).await?; // unless already purged
             self.join().await?;
         }
         let named = Named::Base { index: head.covers, at: head.taken_at };
@@ -263,7 +268,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Writes what is new as a segment, which becomes a part of a larger one.
+    /// Writes the unwritten entries as a small segment, which is merged later.
     async fn write(&mut self) -> Result<(), ArchiverError> {
         let Some(Link { hash: previous, .. }) = self.chain else { return Ok(()) };
         let new = self.young.entries[self.young.written..].to_vec();
@@ -276,12 +281,12 @@ impl Archiver {
         Ok(())
     }
 
-    /// Makes one segment of all since the last one that stays.
+    /// Merges all pending entries into one segment.
     async fn join(&mut self) -> Result<(), ArchiverError> {
         let Some(Link { hash, .. }) = self.chain else { return Ok(()) };
         let Young { entries, written, segments, before, .. } = std::mem::take(&mut self.young);
         if segments.len() == 1 && written == entries.len() {
-            return Ok(()); // it is one
+            return Ok(()); // already a single segment
         }
         if self.put(entries, if segments.is_empty() { hash } else { before }).await?.is_none() {
             return Ok(());
@@ -290,7 +295,7 @@ impl Archiver {
         self.work(move |disk| before.iter().try_for_each(|named| disk.remove(&named.name()))).await
     }
 
-    /// Writes a segment, which then is the end of the chain.
+    /// Writes a segment, which becomes the tip of the chain.
     async fn put(&mut self, entries: Vec<LogEntry>, previous: [u8; 32]) -> Result<Option<Named>, ArchiverError> {
         let (Some(link), Some(first), Some(last)) = (self.chain, entries.first(), entries.last()) else { return Ok(None) };
         let (from, to) = (first.index, last.index);
@@ -311,7 +316,7 @@ impl Archiver {
         Ok(Some(named))
     }
 
-    /// Removes what lies before the newest base that is older than `keep`.
+    /// Deletes the files before the newest base that is older than `keep`.
     async fn clear(&self, now: Timestamp) -> Result<(), ArchiverError> {
         let keep = self.keep;
         self.work(move |disk| {
@@ -319,7 +324,7 @@ impl Archiver {
             files.sort_by_key(in_order);
             let old = |f: &Named| matches!(f, Named::Base { at, .. } if now.since(*at) >= keep);
             let Some(first_kept) = files.iter().rposition(old) else { return Ok(()) };
-            // Oldest first, so that a crash leaves a whole chain.
+            // Oldest first, so that a crash leaves an unbroken chain.
             files[..first_kept].iter().try_for_each(|f| disk.remove(&f.name()))?;
             disk.sync_dir()
         })

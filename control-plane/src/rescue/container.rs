@@ -1,10 +1,10 @@
-//! The shape of every file of ours that leaves a server.
+//! The file format of exports and archive segments.
 //!
 //! ```text
-//! age( magic, 16 bytes | length of the head, u32 LE | head, an envelope of common::codec | content )
+//! age( magic, 16 bytes | header length, u32 LE | header, a common::codec envelope | content )
 //! ```
-//! The head says how long the content is and its BLAKE3 hash. age already notices any change of a file; the hash also
-//! notices a fault of ours between taking the content and writing it.
+//! The header holds the content's length and BLAKE3 hash. age already detects any change to the file; the hash also
+//! detects a bug between capturing the content and writing it.
 
 use std::io::{self, BufRead, Read, Write};
 use std::sync::Arc;
@@ -18,28 +18,28 @@ use super::crypt::{CryptError, Key, Lock};
 
 /// Length of the magic bytes.
 const MAGIC: usize = 16;
-/// Longest head, in bytes.
+/// Maximum header size in bytes.
 const HEAD_MAX: usize = 64 << 10;
-/// Longest content, in bytes: a state in its envelope.
+/// Maximum content size in bytes: a state in its envelope.
 pub(crate) const CONTENT_MAX: u64 = (codec::ENVELOPE_MAX + 4096) as u64;
-/// Content goes through the cipher in pieces of this size.
+/// Content is encrypted in chunks of this size.
 const PIECE: usize = 64 << 10;
 
-/// What a file is.
+/// Identifies a type of file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub magic: &'static [u8; MAGIC],
-    /// Of the head's envelope.
+    /// Kind number of the header's envelope.
     pub number: u16,
     pub version: u16,
     pub name: &'static str,
 }
 
-/// Numbers of envelopes are never reused.
+/// Envelope numbers are never reused.
 pub(crate) const EXPORT: Kind = Kind { magic: b"optimus export \n", number: 501, version: 1, name: "an export" };
 pub(crate) const SEGMENT: Kind = Kind { magic: b"optimus segment\n", number: 502, version: 1, name: "an archive segment" };
 
-/// Why a file is not what it should be.
+/// Error from reading an export or segment.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("failed to open the file")]
@@ -79,7 +79,7 @@ struct Head<H> {
     about: H,
 }
 
-/// Writes a file of `kind` to `out`; the last byte is out when this returns.
+/// Writes a complete file of `kind` to `out`.
 pub(crate) fn write<W: Write, H: Serialize>(out: W, lock: &Lock, kind: Kind, about: H, content: &[u8]) -> Result<W, CryptError> {
     let failed = CryptError::write;
     let head = Head { length: content.len() as u64, hash: *blake3::hash(content).as_bytes(), about };
@@ -93,7 +93,7 @@ pub(crate) fn write<W: Write, H: Serialize>(out: W, lock: &Lock, kind: Kind, abo
     sealed.finish().map_err(failed)
 }
 
-/// Reads and checks a file of `kind`: all of it, to its end.
+/// Reads and verifies a whole file of `kind`.
 pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &Key, kind: Kind) -> Result<(H, Vec<u8>), ReadError> {
     let mut plain = Counted { inner: key.open(input)?, at: 0 };
     let mut start = [0; MAGIC + 4];
@@ -115,7 +115,7 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &Key, kind: K
     if length > CONTENT_MAX {
         return Err(ReadError::TooLong { said: length });
     }
-    // Grows with what is really there: a head that lies costs no memory.
+    // The buffer grows with the actual data, so a false length in the header costs no memory.
     let mut content = Vec::new();
     let before = plain.at;
     (&mut plain).take(length).read_to_end(&mut content).map_err(|source| ReadError::Damaged { at: before, source })?;
@@ -123,7 +123,7 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &Key, kind: K
         return Err(ReadError::Damaged { at: plain.at, source: io::ErrorKind::UnexpectedEof.into() });
     }
     let at = plain.at;
-    // Only a read to the end proves that the file was not cut.
+    // Only reading to the end proves that the file was not truncated.
     match plain.read(&mut [0]) {
         Ok(0) => {}
         Ok(_) => return Err(ReadError::Trailing),
@@ -135,7 +135,7 @@ pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &Key, kind: K
     Ok((about, content))
 }
 
-/// Makes the file `name` on `disk` of what `fill` writes: beside it first, then in its place in one step.
+/// Atomically creates file `name` on `disk` with the output of `fill`, using a temporary file and a rename.
 pub(crate) fn put<T>(disk: &dyn Disk, name: &str, fill: impl FnOnce(DiskWriter) -> Result<T, CryptError>) -> Result<T, PutError> {
     let temporary = format!("{name}{TEMPORARY}");
     let io = |e| PutError::Io { name: name.to_owned(), source: e };
@@ -149,19 +149,19 @@ pub(crate) fn put<T>(disk: &dyn Disk, name: &str, fill: impl FnOnce(DiskWriter) 
         Ok(filled)
     });
     if filled.is_err() {
-        let _ = disk.remove(&temporary); // the first error is the one that matters; what is left goes at the next start
+        let _ = disk.remove(&temporary); // report the first error; leftovers are removed at the next start
     }
     filled
 }
 
-/// Removes what a crash left half written.
+/// Removes the temporary files left by a crash.
 pub(crate) fn sweep(disk: &dyn Disk) -> io::Result<()> {
     disk.list()?.iter().filter(|name| name.ends_with(TEMPORARY)).try_for_each(|name| disk.remove(name))
 }
 
 const TEMPORARY: &str = ".tmp";
 
-/// Why a file was not written.
+/// Error from [`write_atomic`].
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
     #[error("failed to write {name}")]
@@ -178,7 +178,7 @@ pub enum PutError {
     },
 }
 
-/// Writes a file of a disk from its beginning.
+/// Writes a file on a [`Disk`] sequentially from its start.
 pub(crate) struct DiskWriter {
     file: Arc<dyn DiskFile>,
     at: u64,
@@ -246,7 +246,7 @@ mod tests {
         let content: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
         let file = write(Vec::new(), &lock, SEGMENT, 7u64, &content).unwrap();
         assert_eq!(read::<_, u64>(&file[..], &key, SEGMENT).unwrap(), (7, content));
-        // Cut at the border of a piece of age, where nothing inside is broken.
+        // Truncate at the boundary of an age chunk, which leaves every remaining chunk intact.
         for cut in [file.len() - 1, 65_536 + 300, 131_072 + 300] {
             let error = read::<_, u64>(&file[..cut], &key, SEGMENT).unwrap_err().to_string();
             assert!(error.contains("damaged or cut short"), "{error}");

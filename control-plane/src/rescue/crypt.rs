@@ -1,7 +1,7 @@
-//! The locks and keys of what leaves a server: the age format, version 1, to recipients or a passphrase.
+//! Encryption of exports and archives: age version 1, with recipients or a passphrase.
 //!
-//! age is used because the operator can open the files without us (`age -d`), and because it notices a changed, cut or
-//! lengthened file at any place.
+//! age lets the operator decrypt the files without Optimus (`age -d`), and it detects any modification, truncation or
+//! extension.
 
 use std::io::{self, BufRead, Write};
 
@@ -9,20 +9,20 @@ use age::secrecy::{ExposeSecret as _, SecretString};
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 
-/// Shortest passphrase, in bytes.
+/// Minimum passphrase length in bytes.
 pub const PASSPHRASE_MIN: usize = 12;
-/// Longest passphrase, in bytes.
+/// Maximum passphrase length in bytes.
 pub const PASSPHRASE_MAX: usize = 1024;
-/// Most recipients of one file.
+/// Maximum number of recipients of one file.
 pub const RECIPIENTS_MAX: usize = 32;
 /// Base-2 logarithm of scrypt's cost: 128 MiB and a fraction of a second.
 const WORK: u8 = 17;
-/// Largest cost taken from a file: 1 GiB.
+/// Maximum scrypt cost accepted from a file: 1 GiB.
 const WORK_MAX: u8 = 20;
-/// What an age file begins with.
+/// The first bytes of an age file.
 const HEAD: &[u8] = b"age-encryption.org/";
 
-/// Why there is no lock or key, or why it does not fit.
+/// Error from parsing a key, encrypting or decrypting.
 #[derive(Debug, thiserror::Error)]
 pub enum CryptError {
     #[error("neither a recipient nor a passphrase was given: an export holds the cluster's keys in sealed form and all configuration")]
@@ -58,13 +58,13 @@ pub enum CryptError {
 }
 
 impl CryptError {
-    /// Where the encrypted bytes go refused them.
+    /// Wraps an error from the output stream.
     pub(crate) fn write(error: io::Error) -> Self {
         Self::Encrypt(Box::new(age::EncryptError::Io(error)))
     }
 }
 
-/// Who may open what is written.
+/// The age recipients or passphrase that files are encrypted to.
 #[derive(Clone)]
 pub struct Lock(Locked);
 
@@ -84,10 +84,10 @@ impl std::fmt::Debug for Lock {
 }
 
 impl Lock {
-    /// A lock of what an operator gave; exactly one of the two kinds.
+    /// Creates the key from either recipients or a passphrase.
     ///
     /// # Errors
-    /// Neither or both, a recipient that is none, a passphrase that is too short or long.
+    /// Fails if neither or both are given, a recipient is invalid, or the passphrase is too short or too long.
     pub fn of(recipients: &[String], passphrase: Option<String>) -> Result<Self, CryptError> {
         match (recipients, passphrase) {
             ([], None) => Err(CryptError::NoLock),
@@ -104,7 +104,7 @@ impl Lock {
         }
     }
 
-    /// Encrypts what is written to the result; [`StreamWriter::finish`] ends the file.
+    /// Returns a writer that encrypts to `out`. [`StreamWriter::finish`] completes the file.
     pub(crate) fn wrap<W: Write>(&self, out: W) -> Result<StreamWriter<W>, CryptError> {
         let encryptor = match &self.0 {
             Locked::Recipients(all) => Encryptor::with_recipients(all.iter().map(|r| r as &dyn Recipient)),
@@ -119,7 +119,7 @@ impl Lock {
     }
 }
 
-/// What opens a file.
+/// The age identities or passphrase that decrypt a file.
 pub struct Key(Keys);
 
 enum Keys {
@@ -134,10 +134,10 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// The identities of an age key file (`age-keygen`).
+    /// Parses the identities in an age key file (`age-keygen`).
     ///
     /// # Errors
-    /// A file without any, or with a line that is none.
+    /// Fails if the file has no identity or has an invalid line.
     pub fn identities(text: &str) -> Result<Self, CryptError> {
         let file = IdentityFile::from_buffer(text.as_bytes()).map_err(CryptError::Identities)?;
         let all = file.into_identities().map_err(|_| CryptError::NoIdentity)?;
@@ -147,16 +147,16 @@ impl Key {
         Ok(Key(Keys::Identities(all)))
     }
 
-    /// A passphrase.
+    /// Creates a key from a passphrase.
     ///
     /// # Errors
-    /// One that could not have locked anything of ours.
+    /// Fails if the passphrase has a length that encryption would not accept.
     pub fn passphrase(passphrase: String) -> Result<Self, CryptError> {
         passphrase_of(passphrase).map(|p| Key(Keys::Passphrase(p)))
     }
 
-    /// Decrypts `input`. What is read from the result is authentic as far as it was read; its end is only authentic once
-    /// a read has said so.
+    /// Returns a reader that decrypts `input`. Data is authenticated as it is read, but the end of the file is
+    /// authenticated only once a read returns it.
     pub(crate) fn open<R: BufRead>(&self, input: R) -> Result<StreamReader<R>, CryptError> {
         let decryptor = Decryptor::new_buffered(input).map_err(|e| self.explain(e))?;
         match (&self.0, decryptor.is_scrypt()) {
@@ -190,7 +190,7 @@ fn passphrase_of(passphrase: String) -> Result<SecretString, CryptError> {
     }
 }
 
-/// Whether bytes are the beginning of an age file.
+/// Whether `bytes` start like an age file.
 pub fn is_age(bytes: &[u8]) -> bool {
     bytes.starts_with(HEAD)
 }
@@ -198,7 +198,7 @@ pub fn is_age(bytes: &[u8]) -> bool {
 /// Encrypts a few bytes, such as a key.
 ///
 /// # Errors
-/// What the library says.
+/// Returns the age library's error.
 pub fn encrypt(lock: &Lock, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
     let failed = CryptError::write;
     let mut writer = lock.wrap(Vec::new())?;
@@ -209,7 +209,7 @@ pub fn encrypt(lock: &Lock, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
 /// Decrypts at most `max` bytes.
 ///
 /// # Errors
-/// A key that does not fit, a damaged file, or a longer one.
+/// Fails if the key is wrong, or the file is damaged or too long.
 pub fn decrypt(key: &Key, sealed: &[u8], max: usize) -> Result<zeroize::Zeroizing<Vec<u8>>, CryptError> {
     use std::io::Read as _;
     let mut plain = zeroize::Zeroizing::new(Vec::with_capacity(max + 1));
@@ -225,7 +225,7 @@ pub fn decrypt(key: &Key, sealed: &[u8], max: usize) -> Result<zeroize::Zeroizin
 pub(crate) mod tests {
     use super::*;
 
-    /// A fresh identity: its lock and its key.
+    /// Generates an age identity. Returns its encryption key, its decryption key and its text.
     pub(crate) fn pair() -> (Lock, Key, String) {
         let identity = age::x25519::Identity::generate();
         let recipient = identity.to_public().to_string();

@@ -1,18 +1,18 @@
-//! Two directories change places in one step.
+//! Atomic, durable renames of directories.
 
 use std::io;
 use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags};
 
-/// Exchanges `a` and `b`, which both exist; durable when this returns. A crash leaves them as before or exchanged.
+/// Atomically exchanges `a` and `b`, which must both exist. Durable on return.
 pub(crate) fn exchange(a: &Path, b: &Path) -> io::Result<()> {
     rustix::fs::renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?;
     sync_parent(a)?;
     sync_parent(b)
 }
 
-/// Renames `from` to `to`, which must not exist; durable when this returns.
+/// Renames `from` to `to`, which must not exist. Durable on return.
 pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?;
     sync_parent(to)

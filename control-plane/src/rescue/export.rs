@@ -1,4 +1,4 @@
-//! The whole replicated state in one file.
+//! Exports: the whole replicated state in one encrypted file.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -13,23 +13,23 @@ use super::container::{self, EXPORT, ReadError};
 use super::crypt::{CryptError, Key, Lock};
 use crate::store::Store;
 
-/// What an export says of itself.
+/// An export's header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportHead {
     pub cluster: ClusterId,
-    /// Log index of the last command the state holds.
+    /// Log index of the last command in the state.
     pub index: u64,
-    /// Log index the state reaches: the entries behind `index` up to here are Raft's own and change nothing.
+    /// Log index that the state covers. The entries after `index` up to here are Raft's own and change nothing.
     pub covers: u64,
-    /// Raft term the exporting server was in.
+    /// The exporting server's Raft term.
     pub term: u64,
-    /// Its wall clock.
+    /// The exporting server's wall clock.
     pub taken_at: Timestamp,
-    /// Its version of optimus.
+    /// The exporting server's Optimus version.
     pub version: String,
 }
 
-/// An export that was read and checked.
+/// An export that has been read and verified.
 #[derive(Debug, Clone)]
 pub struct Export {
     pub head: ExportHead,
@@ -37,16 +37,17 @@ pub struct Export {
 }
 
 impl ExportHead {
-    /// The head for `state`; `None` while there is no cluster. `applied` is an index the state is known to have reached.
+    /// Builds the header for `state`, or returns `None` if there is no cluster yet. `applied` is an index that the
+    /// state is known to have reached.
     pub fn of(state: &State, applied: u64, term: u64, taken_at: Timestamp) -> Option<Self> {
         let cluster = state.cluster.as_ref()?.id;
         let (index, covers) = (state.index, state.index.max(applied));
         Some(Self { cluster, index, covers, term, taken_at, version: env!("CARGO_PKG_VERSION").to_owned() })
     }
 
-    /// The state of this server now, and the head for it; `None` while there is no cluster.
+    /// Captures this server's current state with its header, or returns `None` if there is no cluster yet.
     pub fn now(store: &Store) -> Option<(Self, Arc<State>)> {
-        // In this order: the state read second has reached at least the index read first.
+        // Read the index first, so that the state has reached at least that index.
         let applied = *store.applied().borrow();
         let state = store.state();
         let head = Self::of(&state, applied, store.status().term, store.env.clock.now())?;
@@ -54,19 +55,19 @@ impl ExportHead {
     }
 }
 
-/// Writes an export; the last byte is out when this returns. Takes a few milliseconds a megabyte, and a fraction of a
-/// second more with a passphrase: not for an async thread.
+/// Writes a complete export. It takes a few milliseconds per megabyte, plus a fraction of a second with a passphrase,
+/// so do not call it on an async thread.
 ///
 /// # Errors
-/// When `out` refuses.
+/// Fails if writing to `out` fails.
 pub fn write<W: Write>(out: W, lock: &Lock, head: &ExportHead, state: &State) -> Result<W, CryptError> {
     container::write(out, lock, EXPORT, head, &state.to_bytes())
 }
 
-/// Reads and checks an export: all of it.
+/// Reads and verifies a whole export.
 ///
 /// # Errors
-/// [`ReadError`], for anything that is not exactly what was written.
+/// [`ReadError`] if the file is not exactly as it was written.
 pub fn read(input: impl BufRead, key: &Key) -> Result<Export, ReadError> {
     let (head, content): (ExportHead, _) = container::read(input, key, EXPORT)?;
     let state = State::from_bytes(&content).map_err(ReadError::State)?;

@@ -1,38 +1,37 @@
-//! A new line of history: what a state becomes when it goes on without the servers it came from.
+//! Starts a new timeline for a state that continues without its original servers.
 //!
-//! Servers of before must not be able to take part, and nothing that remembers a log index may take a new thing for the
-//! old one it knows under that index: agents refuse a desired set with an older generation, and a generation is a log
-//! index; clients resume event streams by it; server ids are taken from it. How far the lost history went is not known
-//! (its end is what was lost), so the new line begins a whole [`GAP`] further on. Part of the step is random: two
-//! restores of the same export are told apart as well.
+//! Former servers must not be able to rejoin, and nothing that remembers a log index may confuse new data with old data
+//! at that index. Agents refuse a desired set with an older generation, which is a log index. Clients resume event
+//! streams by index, and server ids are derived from it. The end of the lost history is unknown, so the new timeline
+//! starts a whole [`GAP`] later. Part of the jump is random, so that two restores of the same export also differ.
 
 use optimus_common::env::Env;
 use optimus_core::state::State;
 
-/// Least step of the log index. No cluster commits a billion entries between its newest export and its end.
+/// Minimum jump of the log index. No cluster commits a billion entries after its newest export.
 pub const GAP: u64 = 1_000_000_000;
-/// Indexes stay below it: JSON numbers are exact up to here.
+/// Indexes stay below this limit, up to which JSON numbers are exact.
 const INDEX_MAX: u64 = 1 << 53;
 
-/// Why there is no room for another line.
+/// The log index is too high to start another timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("index {0} leaves no room for a new line of history")]
 pub struct NoRoom(u64);
 
-/// Where a new line begins.
+/// The start of a new timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Beginning {
-    /// Id of its first server: the index it begins at, as ids of servers are taken from the log.
+    /// Id of the timeline's first server. It equals the starting index, because server ids are derived from the log.
     pub server: u64,
     /// Log index of the state.
     pub index: u64,
     pub term: u64,
 }
 
-/// Begins a new line behind a history that is known up to `index` and `term`.
+/// Picks the start of a new timeline after a history that is known up to `index` and `term`.
 ///
 /// # Errors
-/// After a few million recoveries.
+/// Fails only after a few million recoveries.
 pub fn begin(index: u64, term: u64, env: &Env) -> Result<Beginning, NoRoom> {
     let mut random = [0; 8];
     env.entropy.fill(&mut random);
@@ -41,11 +40,11 @@ pub fn begin(index: u64, term: u64, env: &Env) -> Result<Beginning, NoRoom> {
     Ok(Beginning { server: next, index: next, term: term.saturating_add(1) })
 }
 
-/// Moves `state` to the beginning of the new line.
+/// Moves `state` to the start of the new timeline.
 pub fn enter(state: &mut State, beginning: Beginning) {
-    // Certificates of agents name the cluster, which stays: they come back without a human.
+    // The cluster id is unchanged, so the agents' certificates stay valid and they reconnect automatically.
     state.index = beginning.index;
-    // The servers of before must not get in; the one that goes on enters itself under its new id.
+    // Former servers must not rejoin. The surviving server registers itself under its new id.
     state.servers = Default::default();
     state.next_server = beginning.server;
 }

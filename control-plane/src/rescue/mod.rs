@@ -1,16 +1,18 @@
-//! Getting the cluster back: exports of the whole state, an archive of every change, and the two ways back from them.
+//! Disaster recovery for the control plane: exports of the whole state, an archive of every change, and two ways to
+//! rebuild a cluster.
 //!
 //! ```text
-//! running   state --export--> file            on request (API) or every so often (schedule)
-//!           log ----archiver--> segments      what was committed between two exports
+//! running   state --export--> file            on request (API) or periodically (schedule)
+//!           log ----archiver--> segments      everything committed between two exports
 //! offline   file (+ segments) --restore--> a new store, on any machine
-//!           the store of a survivor --recover--> the same server as the only voter
+//!           a surviving server's store --recover--> the same server as the only voter
 //! ```
-//! Everything that leaves a server is encrypted in the [age](crypt) format; there is no way to write it in the clear.
-//! The cluster's CA key is in the state sealed with the root key, which is in neither: restore asks for it.
+//! Everything that leaves a server is encrypted in the [age](crypt) format; there is no plaintext option. The cluster's
+//! CA key is in the state, sealed with the root key. The root key is in neither exports nor archives, so restore asks
+//! for it.
 //!
-//! A restored or recovered server goes on under a new id and with log indexes nobody has seen ([`lineage`]), so that
-//! servers of before cannot take part and nothing that remembers an index or a generation takes new for old.
+//! A restored or recovered server continues under a new id and with unused log indexes ([`lineage`]). Former servers
+//! therefore cannot rejoin, and nothing that remembers an index or a generation mistakes new data for old.
 
 pub mod archive;
 pub mod archiver;

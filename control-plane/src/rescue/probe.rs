@@ -1,4 +1,4 @@
-//! Whether another server still answers, asked without belonging to the cluster.
+//! Probes whether another server is still up, without being a member of its cluster.
 
 use std::future::Future;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use crate::raft::Peer;
 
-/// Asks whether a server can be reached.
+/// Checks whether a server is reachable.
 pub trait Reach: Send + Sync {
-    /// True when anything at the server's address answers. Bounded in time by itself.
+    /// Returns true if anything responds at the server's address. Implementations enforce their own timeout.
     fn reaches(&self, peer: &Peer) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
 }
 
-/// Knocks with a QUIC packet of a version nobody speaks: every QUIC server answers that with the versions it knows,
-/// before any certificate or key comes into it.
+/// Probes with a QUIC packet of an unsupported version. Every QUIC server responds with a version negotiation packet,
+/// before any certificate or key is involved.
 #[derive(Debug, Clone, Copy)]
 pub struct QuicKnock {
-    /// Tries; a datagram may be lost.
+    /// Number of attempts, since a datagram may be lost.
     pub tries: u32,
-    /// How long each try waits.
+    /// Timeout for each attempt.
     pub wait: Duration,
 }
 
@@ -62,7 +62,7 @@ impl QuicKnock {
         let mut answer = [0; 2048];
         match tokio::time::timeout(self.wait, socket.recv(&mut answer)).await {
             Ok(Ok(n)) => Ok(is_negotiation(&answer[..n])),
-            // Refused by the host (nobody listens), or silence.
+            // The host refused the packet (nothing is listening), or there was no response.
             Ok(Err(_)) | Err(_) => Ok(false),
         }
     }
@@ -79,7 +79,7 @@ fn packet() -> Vec<u8> {
     packet
 }
 
-/// Version negotiation (version 0) that carries our connection id back.
+/// Whether `answer` is a version negotiation packet (version 0) that echoes the probe's connection id.
 fn is_negotiation(answer: &[u8]) -> bool {
     answer.len() > 14 && answer[0] & 0x80 != 0 && answer[1..5] == [0; 4] && answer[5] as usize == 8 && answer[6..14] == CONNECTION_ID
 }
@@ -113,7 +113,7 @@ mod tests {
         endpoint.close(0u32.into(), b"");
         drop(endpoint);
 
-        // A socket that swallows everything, and one that echoes: neither is a server.
+        // Neither a silent socket nor an echo socket counts as a server.
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let hasty = QuicKnock { tries: 1, wait: Duration::from_millis(200) };
         assert!(!hasty.reaches(&peer(silent.local_addr().unwrap().to_string())).await);

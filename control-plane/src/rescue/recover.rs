@@ -1,12 +1,12 @@
-//! From the store of one survivor to a cluster of that server alone, when a majority is gone for good.
+//! Recovers from permanent quorum loss by turning one surviving server's store into a single-server cluster.
 //!
 //! ```text
-//! inspect: read and apply all the survivor holds   (nothing changes)
-//! refuse:  ask every other server; a majority within reach means nothing needs recovering
-//! write:   raft.recovering made beside, then raft <-> raft.recovering in one step, the old one kept under another name
+//! inspect: read and apply everything that the survivor holds (changes nothing)
+//! refuse:  probe every other server; if a majority is reachable, no recovery is needed
+//! write:   create raft.recovering, swap it atomically with raft, and keep the old store under another name
 //! ```
-//! The survivor goes on under a new id. Under its old one, a server of before that comes back could still talk to it,
-//! and two histories would mix.
+//! The survivor continues under a new id. With its old id, a former server that returns could still talk to it, and two
+//! histories would mix.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,10 +26,10 @@ use super::restore::RAFT_DIR;
 use crate::identity::root_key::{RootKey, RootKeyError};
 use crate::raft::{self, Capture, Machine, Peer, SalvageError, Salvaged, Seed, StoreError};
 
-/// Where the new store is made.
+/// Directory in which the new store is created.
 const MAKING: &str = "raft.recovering";
 
-/// Why nothing was recovered. Nothing was changed, unless it says otherwise.
+/// Error from a recovery. Nothing was changed unless the message says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("there is no raft store at {}", path.display())]
@@ -89,7 +89,7 @@ fn list(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The state without anybody who reads it.
+/// A state machine for offline replay, with no readers.
 #[derive(Debug, Default)]
 pub struct OfflineState(pub State);
 
@@ -118,7 +118,7 @@ impl Machine for OfflineState {
     fn published(&mut self, _: u64) {}
 }
 
-/// What a survivor holds. The data directory stays locked while this lives.
+/// A surviving server's stored state. The data directory stays locked until this is dropped.
 #[derive(Debug)]
 pub struct Survivor {
     pub found: Salvaged<OfflineState>,
@@ -127,20 +127,20 @@ pub struct Survivor {
     _disk: Arc<dyn Disk>,
 }
 
-/// Which servers of before answer.
+/// The result of probing the former servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reached {
     pub answering: Vec<u64>,
     pub silent: Vec<u64>,
 }
 
-/// Reads everything the server of `data_dir` holds. The server must be stopped.
+/// Reads everything that the server in `data_dir` holds. The server must be stopped.
 ///
 /// # Errors
-/// A running server, a damaged store.
+/// Fails if the server is running or the store is damaged.
 pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
     let path = data_dir.join(RAFT_DIR);
-    // Asked first: opening would make it.
+    // Check first, because opening would create the directory.
     if !path.is_dir() {
         return Err(RecoverError::NoStore { path });
     }
@@ -150,17 +150,18 @@ pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
     if found.machine.0.cluster.is_none() {
         return Err(RecoverError::NoCluster);
     }
-    // Raft has the addresses they became members with: the first server's is where it listened, and others may have moved since.
+    // Prefer the state's addresses. Raft has those from when the servers joined: the first server's is its listen
+    // address, and others may have moved.
     for row in found.machine.0.servers.values() {
         found.members.insert(row.id, row.address.clone());
     }
     Ok(Survivor { found, data_dir: data_dir.to_owned(), _lock: Some(lock), _disk: disk })
 }
 
-/// Asks every other server and refuses when those that answer are a majority together with this one, or may be one by now.
+/// Probes every other server, and refuses if those that respond form a majority with this one, or may do so by now.
 ///
 /// # Errors
-/// [`RecoverError::MajorityReachable`], [`RecoverError::MayVote`].
+/// [`RecoverError::MajorityReachable`] or [`RecoverError::MayVote`].
 pub async fn refuse_reachable_majority<M>(found: &Salvaged<M>, reach: &dyn Reach) -> Result<Reached, RecoverError> {
     let voters: BTreeSet<u64> = found.voters.iter().flatten().copied().collect();
     if !voters.contains(&found.node_id) {
@@ -175,31 +176,31 @@ pub async fn refuse_reachable_majority<M>(found: &Salvaged<M>, reach: &dyn Reach
     let ids = |all: Vec<(u64, bool)>| all.into_iter().map(|(id, _)| id).collect::<Vec<_>>();
     let reached = Reached { answering: ids(answering), silent: ids(silent) };
     let up = |id: &u64| *id == found.node_id || reached.answering.contains(id);
-    // While a change is under way both sets must agree.
+    // During joint consensus, both sets need a majority.
     let quorum = found.voters.iter().all(|set| set.iter().filter(|id| up(id)).count() > set.len() / 2);
     if quorum {
         return Err(RecoverError::MajorityReachable { reachable: reached.answering, voters: voters.len() });
     }
-    // This server's list of those with a vote may be old.
+    // This server's list of voters may be out of date.
     if reached.answering.iter().any(|id| !voters.contains(id)) && reached.answering.len() + 1 > found.members.len() / 2 {
         return Err(RecoverError::MayVote { reachable: reached.answering });
     }
     Ok(reached)
 }
 
-/// What became of the survivor.
+/// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     pub beginning: Beginning,
-    /// The old store.
+    /// Path of the old store.
     pub aside: PathBuf,
 }
 
 impl Survivor {
-    /// The root key to go on with: `given`, or that of the data directory. Checked against the state.
+    /// Returns the root key to use, `given` or the data directory's, after checking it against the state.
     ///
     /// # Errors
-    /// None there, or one that does not fit.
+    /// Fails if there is no key or it does not match.
     pub fn root_key(&self, given: Option<RootKey>) -> Result<RootKey, RecoverError> {
         let fits = |key: &RootKey| super::restore::check_root_key(&self.found.machine.0, key).is_ok();
         let key = match given {
@@ -210,15 +211,15 @@ impl Survivor {
         Ok(key)
     }
 
-    /// The address the server had.
+    /// The server's previous address.
     pub fn addr(&self) -> Option<&str> {
         self.found.members.get(&self.found.node_id).map(String::as_str)
     }
 
-    /// Makes this server the only one of its cluster. Call it after [`refuse_reachable_majority`].
+    /// Makes this server the only member of its cluster. Call it after [`refuse_reachable_majority`].
     ///
     /// # Errors
-    /// What the disk says; the message tells what it left.
+    /// Returns disk errors. The message says what state the directory is in.
     pub fn write(self, root_key: &RootKey, addr: &str, env: &Env) -> Result<Recovered, RecoverError> {
         let (term, index) = (self.found.term, self.found.last.1);
         let beginning = lineage::begin(index, term, env)?;
@@ -231,7 +232,7 @@ impl Survivor {
             let to = self.data_dir.join(to);
             exclusive::rename_new(path, &to).map(|()| to).map_err(|source| (path.to_owned(), source))
         };
-        // What an earlier try left may be the old store itself, so it is never removed.
+        // A leftover from an earlier attempt may be the old store itself, so it is moved and never deleted.
         if making.exists() {
             moved(&making, format!("raft.left-{stamp}")).map_err(|(path, source)| RecoverError::Move { path, source })?;
         }

@@ -1,6 +1,6 @@
-//! From an export, and the archive behind it, to a new store on any machine.
+//! Restores a cluster on any machine from an export and, optionally, the archive after it.
 //!
-//! Everything is read, decrypted, checked and replayed in memory before the first byte is written.
+//! Everything is read, decrypted, verified and replayed in memory before anything is written.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,31 +19,31 @@ use super::{Key, ReadError};
 use crate::identity::root_key::{RootKey, RootKeyError};
 use crate::raft::{self, LogEntry, Seed, StoreError};
 
-/// The directory of the raft store below a server's data directory.
+/// The Raft store's directory within a server's data directory.
 pub const RAFT_DIR: &str = "raft";
 
-/// How far to go.
+/// The point in time to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// All there is.
+    /// The latest available state.
     End,
     /// The state as it was after this log index.
     Index(u64),
-    /// The state as it was at this time, by the clocks of the servers that proposed.
+    /// The state at this time, according to the clocks of the proposing servers.
     Time(Timestamp),
 }
 
-/// What to restore from.
+/// The inputs of a restore.
 #[derive(Debug)]
 pub struct Source<'a> {
     pub export: &'a Path,
-    /// Directories of archives; none: the export alone.
+    /// Archive directories. If empty, only the export is restored.
     pub archives: &'a [PathBuf],
     pub until: Until,
     pub key: &'a Key,
 }
 
-/// Why nothing was restored. Nothing was written, unless it says otherwise.
+/// Error from a restore. Nothing was written unless the message says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("failed to read {}", path.display())]
@@ -84,37 +84,37 @@ pub enum RestoreError {
     Store(#[from] StoreError),
 }
 
-/// What a restore will bring back. Holds the checked state.
+/// A verified state that is ready to be written, and a summary of how it was obtained.
 #[derive(Debug, Clone)]
 pub struct Restored {
     pub export: ExportHead,
     pub state: State,
-    /// Last log index that was replayed; that of the export without an archive.
+    /// The last replayed log index, or the export's index if there is no archive.
     pub reached: u64,
-    /// Time of the newest command in the state, where an archive tells it.
+    /// Time of the newest command in the state, if known from the archive.
     pub reached_at: Option<Timestamp>,
-    /// Entries of the archive that were applied.
+    /// Number of archive entries that were applied.
     pub replayed: u64,
-    /// Entries of the archive behind the chosen point.
+    /// Number of archive entries after the chosen point.
     pub left_out: u64,
-    /// Highest index and term of which anything is known.
+    /// The highest index and term known to have been used.
     known: (u64, u64),
 }
 
 impl Restored {
-    /// Whether this key opens what the state holds sealed.
+    /// Checks that `key` unseals the state's secrets.
     ///
     /// # Errors
-    /// When it does not.
+    /// Fails if it does not.
     pub fn check_root_key(&self, key: &RootKey) -> Result<(), RootKeyError> {
         check_root_key(&self.state, key)
     }
 }
 
-/// Whether `key` opens the CA key in `state`.
+/// Checks that `key` unseals the CA key in `state`.
 ///
 /// # Errors
-/// When it does not.
+/// Fails if it does not.
 pub fn check_root_key(state: &State, key: &RootKey) -> Result<(), RootKeyError> {
     match &state.cluster {
         Some(cluster) => crate::identity::check_root_key(cluster, key),
@@ -122,10 +122,10 @@ pub fn check_root_key(state: &State, key: &RootKey) -> Result<(), RootKeyError> 
     }
 }
 
-/// Reads, checks and replays. Writes nothing.
+/// Reads, verifies and replays the source without writing anything.
 ///
 /// # Errors
-/// Anything that is missing, damaged or does not fit together.
+/// Fails if anything is missing, damaged or inconsistent.
 pub fn read(source: &Source<'_>) -> Result<Restored, RestoreError> {
     let failed = |e| RestoreError::Export { path: source.export.to_owned(), source: e };
     let export::Export { head, state } = export::read_file(source.export, source.key).map_err(failed)?;
@@ -156,7 +156,7 @@ fn replay(source: &Source<'_>, restored: &mut Restored) -> Result<(), RestoreErr
         restored.known.1 = restored.known.1.max(entry.term);
         let beyond = match source.until {
             Until::End | Until::Index(_) => false,
-            // The commands of one entry were committed together and stay together.
+            // The commands of one entry were committed together, so they are restored together.
             Until::Time(last) => commands.iter().any(|c| c.at > last),
         };
         if beyond {
@@ -186,11 +186,12 @@ fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
     entry.commands.iter().enumerate().map(one).collect()
 }
 
-/// Writes what was read as the data directory of a new single server: the raft store first, the root key last, so that a
-/// directory left half made does not start. The cluster rests until somebody lets it go on. `addr` is the new server's address for other servers.
+/// Writes a restored state as the data directory of a new single server. The Raft store is written first and the root
+/// key last, so that a partly written directory cannot start. The cluster stays on hold until an operator resumes it.
+/// `addr` is the address at which other servers reach the new one.
 ///
 /// # Errors
-/// A root key that does not fit, a directory that is not empty, a disk that refuses.
+/// Fails if the root key does not match, the directory is not empty or the disk fails.
 pub fn write(restored: Restored, root_key: &RootKey, data_dir: &Path, addr: &str, env: &Env) -> Result<Beginning, RestoreError> {
     restored.check_root_key(root_key)?;
     let Restored { mut state, known: (index, term), .. } = restored;
@@ -211,7 +212,7 @@ pub fn write(restored: Restored, root_key: &RootKey, data_dir: &Path, addr: &str
     Ok(beginning)
 }
 
-/// Refuses a directory that holds anything but the lock a failed try left.
+/// Refuses a directory that contains anything but the lock file of a failed attempt.
 fn refuse_occupied(dir: &Path) -> Result<(), RestoreError> {
     let io = |source| RestoreError::DataDir { dir: dir.to_owned(), source };
     let entries = match std::fs::read_dir(dir) {

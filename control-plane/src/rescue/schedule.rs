@@ -1,4 +1,4 @@
-//! Exports every so often, made by the leader, the newest few kept.
+//! Scheduled exports. The leader writes them and keeps the newest few.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use super::crypt::Lock;
 use super::export::{self, ExportHead};
 use crate::store::Store;
 
-/// Shortest time between two exports.
+/// Minimum interval between exports.
 pub const EVERY_MIN: Span = Span::secs(10);
-/// How often is looked whether one is due; also the pause after a failure.
+/// Interval between checks for a due export, and the pause after a failure.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How to export.
+/// Settings for scheduled exports.
 #[derive(Debug, Clone)]
 pub struct ScheduleOptions {
     pub dir: PathBuf,
     pub lock: Lock,
     pub every: Span,
-    /// Exports kept of each server, at least one.
+    /// Number of exports kept per server; at least one.
     pub keep: usize,
 }
 
-/// What a server does for the day it is lost.
+/// A server's disaster recovery settings.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     pub schedule: Option<ScheduleOptions>,
     pub archive: Option<super::archiver::ArchiveOptions>,
 }
 
-/// What monitoring sees of one of the two tasks.
+/// Prometheus metrics of the export task or the archive task.
 #[derive(Clone)]
 pub struct Figures {
     what: &'static str,
@@ -47,7 +47,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Registers the figures and gives them for exports and for the archive.
+    /// Registers the metrics, and returns the handles for exports and for the archive.
     pub fn register(registry: &Registry) -> (Self, Self) {
         let gauge = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["what"]).expect("the name is well-formed");
         let at = gauge("optimus_rescue_written_seconds", "When a file was last written (Unix time), by what it is.");
@@ -56,7 +56,7 @@ impl Figures {
         let failures = IntCounterVec::new(failures, &["what"]).expect("the name is well-formed");
         for collector in [Box::new(at.clone()) as Box<dyn prometheus::core::Collector>, Box::new(index.clone()), Box::new(failures.clone())]
         {
-            // A second server in one process would register them again; its figures are its own registry's.
+            // Each server has its own registry, so a second server in the same process does not conflict.
             if let Err(error) = registry.register(collector) {
                 tracing::error!(%error, "figures of exports are not shown");
             }
@@ -76,15 +76,15 @@ impl Figures {
     }
 }
 
-/// Log index and time of a scheduled export, by its name.
+/// Parses the log index and time from a scheduled export's file name.
 fn parse(name: &str) -> Option<(u64, Timestamp)> {
     let (index, at) = name.strip_prefix("export-")?.strip_suffix(".age")?.split_once('-')?;
     Some((index.parse().ok()?, Timestamp(at.parse().ok()?)))
 }
 
-/// When the next export is due, given when the newest was made.
+/// Whether an export is due, given the time of the newest one.
 pub(crate) fn is_due(newest: Option<Timestamp>, every: Span, now: Timestamp) -> bool {
-    // The difference, not the order: a clock that was set back must not stop the exports.
+    // Use the absolute difference, so that setting the clock back does not stop exports.
     newest.is_none_or(|newest| now.0.abs_diff(newest.0) >= every.0)
 }
 
@@ -124,7 +124,7 @@ impl Schedule {
         }
     }
 
-    /// Exports if it is time. Gives whether it did.
+    /// Writes an export if one is due. Returns whether it did.
     pub(crate) async fn step(&self) -> Result<bool, ScheduleError> {
         let now = self.store.env.clock.now();
         let (disk, lock, every, keep) = (self.disk.clone(), self.lock.clone(), self.every, self.keep.max(1));
@@ -143,7 +143,7 @@ impl Schedule {
             container::sweep(&*disk).map_err(ScheduleError::Disk)?;
             let name = format!("export-{index:020}-{:020}.age", now.0);
             container::put(&*disk, &name, |out| export::write(out, &lock, &head, &state).map(drop))?;
-            // Only after a new one is whole.
+            // Prune only after the new export is complete.
             let all = kept().map_err(ScheduleError::Disk)?;
             let surplus = all.len().saturating_sub(keep);
             all[..surplus].iter().try_for_each(|(_, _, name)| disk.remove(name)).map_err(ScheduleError::Disk)?;

@@ -1,4 +1,4 @@
-//! The archive under a running server: restarts, purges, several servers, failures.
+//! Tests of the archive and scheduled exports on a running server: restarts, purges, several servers and failures.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -72,13 +72,13 @@ impl Server {
         Archiver::new(self.raft.clone(), store, disk, lock.clone(), Span::secs(7 * 86_400), figures)
     }
 
-    /// Archives everything there is, as a start and a stop would.
+    /// Archives all entries, as a start followed by a stop would.
     async fn archive(&self, dir: &Path, lock: &Lock) {
         self.archiver(dir, lock).step(true).await.unwrap();
     }
 }
 
-/// A clock that stands still until it is told to go on.
+/// A clock that advances only when the test advances it.
 #[derive(Default)]
 struct Told(Mutex<Duration>);
 
@@ -100,7 +100,7 @@ impl Clock for Told {
     }
 }
 
-/// The files of the first server, in order.
+/// Lists server 1's archive files in write order.
 fn files(dir: &Path) -> Vec<Named> {
     let names = std::fs::read_dir(server_dir(dir, 1)).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap());
     let mut files: Vec<Named> = names.filter_map(|name| Named::parse(&name)).collect();
@@ -136,7 +136,7 @@ async fn what_changes_is_archived_within_a_second_and_soon_in_few_files() {
     }
     let there = files(&dir).len();
     assert!(there * 3 < writes, "{there} files of {writes} writes");
-    // Also if it dies here, which leaves segments that have been joined.
+    // A restore also works if the archiver dies here, leaving already merged segments behind.
     let archives = [dir.clone()];
     let first = bases(&dir).remove(0);
     let digest = || restore::read(&Source { export: &first, archives: &archives, until: Until::End, key: &key }).unwrap().state.digest();
@@ -147,7 +147,7 @@ async fn what_changes_is_archived_within_a_second_and_soon_in_few_files() {
     assert_eq!(archive::joined(&files(&dir)), []);
     assert_eq!(digest(), server.store.state().digest());
 
-    // Something changes right before the base of the next day is taken.
+    // The state changes just before the next day's base is written.
     let cluster = server.store.state().cluster.as_ref().unwrap().id;
     server.tokens(3).await;
     let mut archiver = server.archiver(&dir, &lock);
@@ -168,7 +168,7 @@ async fn after_a_failure_the_archive_goes_on_and_fails_no_more() {
     let mut archiver = server.archiver_by(clock.clone(), &dir, &lock);
     archiver.step(false).await.unwrap();
     for minute in 0..4 {
-        // Two segments, which then become one.
+        // Write two segments, which are then merged.
         for _ in 0..2 {
             server.tokens(1).await;
             archiver.step(false).await.unwrap();
@@ -207,7 +207,7 @@ async fn an_archive_replays_to_the_very_state_and_begins_anew_where_the_log_was_
     let elsewhere = tempfile::tempdir().unwrap();
     assert!(restored.check_root_key(&RootKey::create(elsewhere.path(), &HostEnv::new()).unwrap()).is_err());
 
-    // The archive was off while the log was purged.
+    // The log is purged while the archiver is not running.
     let end = server.store.state().index;
     server.tokens(4).await;
     server.raft.trigger_snapshot().await.unwrap();
@@ -267,7 +267,7 @@ fn archives_of_two_servers_cover_each_other_and_must_agree() {
         Ok::<_, ArchiveError>(seen)
     };
     assert!(matches!(walk(), Err(ArchiveError::Empty { .. })));
-    // Each has a hole that the other fills.
+    // Each server's archive has a gap that the other fills.
     put(1, 1, 4, 0);
     put(2, 3, 8, 0);
     put(1, 8, 9, 0);
@@ -275,7 +275,7 @@ fn archives_of_two_servers_cover_each_other_and_must_agree() {
     put(3, 4, 5, 1);
     assert!(matches!(walk(), Err(ArchiveError::Differs { index: 4, .. })));
     std::fs::remove_dir_all(server_dir(temp.path(), 3)).unwrap();
-    // A segment right after another one of its server must have been written after it.
+    // A segment that directly follows another from the same server must link to it.
     put(2, 9, 10, 0);
     assert!(matches!(walk(), Err(ArchiveError::Chain { .. })));
 }
@@ -304,7 +304,7 @@ async fn scheduled_exports_are_due_by_time_kept_by_number_and_open() {
     let export = export::read(&bytes[..], &key).unwrap();
     let state: Arc<State> = server.store.state();
     assert_eq!(export.state.digest(), state.digest());
-    // A full disk costs the new one only.
+    // A full disk loses only the new export.
     disk.set_capacity(Some(100));
     assert!(schedule.step().await.is_err());
     assert_eq!(disk.list().unwrap(), names);

@@ -1,7 +1,7 @@
-//! Other programs are told of what happens: the leader sends each webhook the events it asks for, in order, until it takes them.
+//! Webhook delivery. The leader sends each webhook its matching events in order, retrying until they are accepted.
 //!
-//! How far each was told is in the replicated state, so another leader goes on there. One that does not answer is tried again
-//! after pauses that grow, and holds up nobody else.
+//! Each webhook's cursor is in the replicated state, so a new leader resumes from it. An unresponsive webhook is
+//! retried with growing backoff and does not delay the others.
 
 mod send;
 
@@ -22,31 +22,33 @@ use crate::api::Filter;
 use crate::breakers::{Breakers, Downstream};
 use crate::store::Store;
 
-/// Events sent at once.
+/// Maximum number of events per delivery.
 const BATCH: usize = 100;
-/// Events closer together than this are sent together: one deploy is several.
+/// Events within this time are delivered together, since one deploy produces several.
 const COALESCE: Duration = Duration::from_millis(500);
-/// Longest time between two looks.
+/// Maximum time between passes.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(5);
-/// Pause after a try that failed, while the breaker is still closed.
+/// Pause after a failed attempt while the breaker is still closed.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Log entries after which it is noted that there was nothing to tell: else another leader would take them for missed.
+/// After this many log entries without a matching event, the cursor is committed anyway. Otherwise a new leader would
+/// consider those events missed.
 const NOTED_EVERY: u64 = 1000;
 
+/// A position in the event log: the log index and the event's number within that entry.
 type Place = (u64, u32);
 
-/// What this leader knows of a webhook beside its row.
+/// This leader's in-memory delivery state for one webhook.
 struct Held {
     revision: u64,
     filter: Option<Filter>,
-    /// Everything up to here was told, or is not for it.
+    /// All events up to here were delivered or filtered out.
     at: Place,
-    /// Monotonic.
+    /// Earliest time of the next attempt, on the monotonic clock.
     not_before: Duration,
     is_busy: bool,
 }
 
-/// What came of a try.
+/// The result of a delivery attempt.
 struct Tried {
     name: Name,
     revision: u64,
@@ -79,7 +81,7 @@ pub async fn run(store: Store, sender: Sender, breakers: Arc<Breakers>, shutdown
                 Ok(tried) => settle(&store, &breakers, &mut held, tried).await,
                 Err(error) if error.is_panic() => {
                     tracing::error!(%error, "telling a webhook broke down");
-                    // Whichever it was is told again, as are the others that were on their way.
+                    // The failed task is unknown, so retry all deliveries in flight.
                     tries.abort_all();
                     forget(&breakers, &mut held, |_, _| false);
                     store.env.clock.sleep(PAUSE).await;
@@ -91,13 +93,13 @@ pub async fn run(store: Store, sender: Sender, breakers: Arc<Breakers>, shutdown
     }
 }
 
-/// How long until the next one may be tried again.
+/// Returns the time until the next retry is due.
 fn next_look(held: &BTreeMap<Name, Held>, now: Duration) -> Duration {
     let pauses = held.values().map(|held| held.not_before.saturating_sub(now)).filter(|pause| !pause.is_zero());
     pauses.min().unwrap_or(LOOK_AT_LEAST_EVERY).min(LOOK_AT_LEAST_EVERY)
 }
 
-/// The events for a webhook after a place, and how far was looked.
+/// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
 fn next(state: &State, filter: Option<&Filter>, at: Place) -> (Vec<Event>, Place) {
     let (mut events, mut up_to) = (Vec::new(), at);
     for (place, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
@@ -114,7 +116,7 @@ fn next(state: &State, filter: Option<&Filter>, at: Place) -> (Vec<Event>, Place
     (events, up_to)
 }
 
-/// Keeps only some of them. Another address, or another leader, is another chance.
+/// Drops the state and breaker of every webhook that `stays` rejects, so that a new URL or a new leader starts afresh.
 fn forget(breakers: &Breakers, held: &mut BTreeMap<Name, Held>, stays: impl Fn(&Name, &Held) -> bool) {
     for (name, _) in held.extract_if(.., |name, held| !stays(name, held)) {
         breakers.forget(&Downstream::Webhook(name));
@@ -153,7 +155,7 @@ async fn look(store: &Store, sender: &Sender, breakers: &Breakers, held: &mut BT
 }
 
 fn begin(hook: &Webhook) -> Held {
-    // It was checked when it was set.
+    // The filter was validated when it was set.
     let filter = Filter::parse(&hook.filter).ok();
     Held { revision: hook.revision, filter, at: hook.told, not_before: Duration::ZERO, is_busy: false }
 }
@@ -183,7 +185,7 @@ async fn settle(store: &Store, breakers: &Breakers, held: &mut BTreeMap<Name, He
 async fn tell(store: &Store, name: &Name, revision: u64, told: Place, failed: Option<String>, tried: bool) {
     let change = WebhookChange::Told { name: name.clone(), revision, told, failed, tried };
     if let Err(error) = store.propose_leading(Command::Webhook(change)).await {
-        // It may be told once more of what it knows.
+        // The webhook may receive some events twice.
         tracing::debug!(webhook = %name, %error, "how far a webhook was told is not noted this time");
     }
 }

@@ -1,4 +1,4 @@
-//! Sending a webhook what it is told: bounded in time, without redirects, and not to what only this host can reach.
+//! Sends webhook requests, with timeouts, without redirects and subject to the egress policy.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::outbound::{Guarded, checked};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// What is sealed of a webhook.
+/// The sealed part of a webhook: its URL and signing secret.
 #[derive(Serialize, Deserialize)]
 struct Sealed {
     url: String,
@@ -27,23 +27,23 @@ struct Sealed {
     secret: Option<String>,
 }
 
-/// Sends to webhooks.
+/// The HTTP client for webhooks.
 #[derive(Clone)]
 pub struct Sender {
     secrets: Arc<dyn SecretBox>,
-    /// Made when it is first needed: most clusters have no webhook.
+    /// Created on first use, because most clusters have no webhooks.
     client: Arc<OnceLock<Client>>,
     local: bool,
 }
 
-/// Host and port, for people.
+/// Returns the URL's host and port, for display.
 pub fn host(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();
     url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 
 impl Sender {
-    /// `local`: also to programs on this host.
+    /// `local` allows loopback addresses.
     pub fn new(secrets: Arc<dyn SecretBox>, local: bool) -> Self {
         Sender { secrets, client: Arc::default(), local }
     }
@@ -52,7 +52,7 @@ impl Sender {
         self.local
     }
 
-    /// What is sealed of a webhook, as one text.
+    /// Encodes a webhook's URL and secret as one string for sealing.
     pub fn text(url: &Url, secret: Option<&SecretValue>) -> String {
         let sealed = Sealed { url: url.to_string(), secret: secret.map(|secret| secret.reveal().to_owned()) };
         serde_json::to_string(&sealed).expect("two strings are JSON")
@@ -63,10 +63,11 @@ impl Sender {
         serde_json::from_str(opened.reveal()).map_err(|_| "its stored address is damaged".to_owned())
     }
 
-    /// What would set a webhook as it is. Its address is in it: for this server alone.
+    /// Rebuilds the request that would create this webhook. It contains the secret URL, so it must not leave this
+    /// server.
     ///
     /// # Errors
-    /// When the address cannot be read.
+    /// Fails if the URL cannot be unsealed.
     pub fn request(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookRequest, String> {
         let Sealed { url, secret } = self.opened(state, name, hook)?;
         let text = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
@@ -88,10 +89,10 @@ impl Sender {
         Ok(self.client.get_or_init(|| made))
     }
 
-    /// Tells a webhook of events, of which there is at least one.
+    /// Delivers one or more events to a webhook.
     ///
     /// # Errors
-    /// Why it did not take them. Neither its address nor its answer is in that.
+    /// Describes why the delivery failed, without the URL or the response body.
     pub async fn send(
         &self,
         state: &State,
@@ -125,7 +126,7 @@ impl Sender {
     }
 }
 
-/// `v1,BASE64` (Standard Webhooks).
+/// Computes the `v1,BASE64` signature of Standard Webhooks.
 fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
     let key = secret.strip_prefix("whsec_").and_then(|text| STANDARD.decode(text).ok()).unwrap_or_else(|| secret.as_bytes().to_vec());
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &key);
@@ -133,7 +134,7 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
     format!("v1,{}", STANDARD.encode(ring::hmac::sign(&key, &signed)))
 }
 
-/// A line for each event, as a chat shows it.
+/// Formats one line per event, for chat services.
 fn lines(events: &[Event], missed: bool) -> String {
     let missed = missed.then(|| "Some events before these are lost.".to_owned());
     let line = |event: &Event| match &event.reason {
@@ -143,7 +144,7 @@ fn lines(events: &[Event], missed: bool) -> String {
     missed.into_iter().chain(events.iter().map(line)).collect::<Vec<_>>().join("\n")
 }
 
-/// The cause at the bottom, which says more than the layers above it.
+/// Returns the root cause, which is more informative than the errors that wrap it.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn what_is_sent_is_signed_as_others_do() {
-        // The example of the standard's own documentation.
+        // The example from the standard's documentation.
         let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let body = br#"{"test": 2432232314}"#;
         let signed = signature(secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, body);

@@ -1,11 +1,11 @@
-//! Leases: who hears which node, on every server, and who is down, on the leader.
+//! Node leases. Every server tracks the nodes it hears from, and the leader declares nodes down.
 //!
 //! ```text
-//! every server   sessions -> Reporter -> PeerRpc::Leases -> the leader     every 500 ms, at once when the set changes
-//! the leader     reports + its own sessions -> Table -> judge -> Command::NodeDown
+//! every server   sessions -> Reporter -> PeerRpc::Leases -> the leader     every 500 ms, and when the set changes
+//! the leader     reports + its own sessions -> LeaseTable -> find_expired -> Command::NodeDown
 //! ```
-//! The leader's answer is also how a server knows that it still belongs to the cluster: without one for [`STALE`] it
-//! closes its sessions, so that its agents go where their leases are counted.
+//! The leader's response also confirms that a server is still part of the cluster. After [`LEADER_CONTACT_TIMEOUT`]
+//! without one, the server closes its sessions, so that its agents move to a server where their leases are renewed.
 
 mod reporter;
 mod table;
@@ -35,35 +35,35 @@ use super::sessions::{Line, Sessions};
 use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 use crate::store::{ConsensusStatus, Store};
 
-/// How often silence is looked for; part of the time from a lost node to its replacement.
+/// Interval between lease expiry checks. It adds to the time between losing a node and replacing its replicas.
 const CHECK: Duration = Duration::from_millis(250);
-/// Running later than planned by this much means that this process was stopped, and that everyone only seems silent.
+/// A check that runs this late means that this process was suspended, so the nodes only appear silent.
 const SUSPENDED: Duration = Duration::from_secs(2);
-/// Nodes declared down in one round; the rest follow in the next.
+/// Maximum number of nodes declared down per round. The rest follow in the next round.
 const DOWN_PER_ROUND: usize = 256;
 
-/// How often a server reports, and how soon after a change or a report that failed.
+/// The regular report interval, the delay after a change, and the delay after a failed report.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const REPORT_SOON: Duration = Duration::from_millis(50);
 const REPORT_RETRY: Duration = Duration::from_millis(100);
-/// Longest wait for the leader's answer.
+/// Timeout for the leader's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A node heard within this is not worth an entry of its own in a report. Above the heartbeat.
+/// A node heard within this time gets no individual entry in a report. Longer than the heartbeat interval.
 const FRESH: Duration = Duration::from_millis(1500);
-/// Nodes that left a server are reported to a new leader for so long after their last word.
+/// Disconnected nodes are reported to a new leader for this long after they were last heard.
 pub const RECENT: Duration = Duration::from_secs(10);
-/// A server whose last report is older has missed two.
+/// A server whose last report is older than this has missed two reports.
 const SILENT_SERVER: Duration = Duration::from_millis(1500);
-/// What nodes of a server that fell silent get on top of their lease. A server cut off from the leader keeps its
-/// agents for [`STALE`], and they need a moment to be heard elsewhere.
+/// Lease extension for the nodes of a server that went silent. A server cut off from the leader keeps its agents for
+/// [`LEADER_CONTACT_TIMEOUT`], and they then need time to reconnect elsewhere.
 const MOVE: Duration = Duration::from_millis(500);
-/// A server that has had no answer of a leader for so long sends its agents away. Longer than an election takes, and
-/// short enough for agents to be heard elsewhere within their lease.
+/// A server disconnects its agents after this long without a response from a leader. It is longer than an election, and
+/// short enough for agents to reconnect elsewhere within their lease.
 pub const STALE: Duration = Duration::from_secs(3);
 
-/// The way to the leader, as far as leases need it.
+/// Transport for sending lease reports to the leader.
 pub trait LeaseReports: Send + Sync + 'static {
-    /// Asks the server that leads, `ttl` at most. An error when this one does, or none is known.
+    /// Sends a request to the leader with timeout `ttl`. Fails if this server is the leader or no leader is known.
     fn ask_leader(&self, body: Bytes, ttl: Duration) -> BoxFuture<'_, Result<Bytes, PeerError>>;
 }
 
@@ -73,25 +73,26 @@ impl<M: Machine> LeaseReports for RaftNode<M> {
     }
 }
 
-/// Whether this server may hold sessions.
+/// Tracks whether this server may accept sessions.
 #[derive(Debug, Default)]
 struct Standing {
-    /// The last proof of a leader.
+    /// Time of the last contact with a leader.
     contact: Option<Duration>,
-    /// Since when it has been open without a break.
+    /// Start of the current uninterrupted period of accepting sessions.
     serving_since: Option<Duration>,
 }
 
-/// The leases of one server. Of the lines to its agents they know only how to close them, so the simulator has others.
+/// One server's lease tracking. It only needs to close agent connections, so the simulator can substitute its own type
+/// for `L`.
 pub struct Leases<L = Connection> {
     store: Store,
     pub sessions: Arc<Sessions<L>>,
     stop: CancellationToken,
     peers: OnceLock<Arc<dyn LeaseReports>>,
     standing: Mutex<Standing>,
-    /// While this server leads.
+    /// Set while this server is the leader.
     table: Mutex<Option<Table>>,
-    /// The set of sessions has changed.
+    /// Notified when the set of sessions changes.
     changed: Notify,
 }
 
@@ -99,13 +100,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
-/// Leads, and a quorum has lately said so.
+/// Whether this server is the leader and a quorum has recently confirmed it.
 fn leads(status: &ConsensusStatus) -> bool {
     status.is_leader && status.leader_age.is_none_or(|age| age <= STALE)
 }
 
 impl<L: Line> Leases<L> {
-    /// Nothing runs before [`watch`] and [`report`] do, until `stop`.
+    /// Creates the tracker. The caller runs [`expiry_loop`] and [`report_loop`], which end on `stop`.
     pub fn new(store: Store, sessions: Arc<Sessions<L>>, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Leases {
             store,
@@ -119,7 +120,7 @@ impl<L: Line> Leases<L> {
     }
 
     pub fn set_peers(&self, peers: Arc<dyn LeaseReports>) {
-        let _ = self.peers.set(peers); // a second one is a mistake of ours, and the first keeps working
+        let _ = self.peers.set(peers); // a second call is a bug; the first value stays in use
     }
 
     fn contact(&self, at: Duration) {
@@ -127,10 +128,10 @@ impl<L: Line> Leases<L> {
         standing.contact = standing.contact.max(Some(at));
     }
 
-    /// Since when agents may have sessions here; `None`: they may not.
+    /// Returns since when this server has been accepting sessions, or `None` if it must not accept them.
     pub fn serving_since(&self, now: Duration, status: &ConsensusStatus) -> Option<Duration> {
         let mut standing = lock(&self.standing);
-        // Without peers to ask, knowing a leader has to do.
+        // Without a transport to the leader, it is enough to know that there is one.
         if leads(status) || (self.peers.get().is_none() && status.leader.is_some() && !status.is_leader) {
             standing.contact = standing.contact.max(Some(now));
         }
@@ -142,19 +143,19 @@ impl<L: Line> Leases<L> {
         standing.serving_since
     }
 
-    /// This process did not run for a while: what it heard before says nothing about the time between.
+    /// Resets the tracking after this process was suspended, because nothing is known about the time in between.
     fn woke_up(&self, now: Duration) {
         let mut standing = lock(&self.standing);
         standing.serving_since = standing.serving_since.and(Some(now));
         *lock(&self.table) = None;
     }
 
-    /// The server another server says a node is connected to. Known to the leader only.
+    /// Returns the other server that reports a session with `node`. Only the leader knows this.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
         lock(&self.table).as_ref()?.holder(node)
     }
 
-    /// A session began here.
+    /// Records that a session started on this server.
     pub fn entered(&self, node: NodeId, began: Duration) {
         if let Some(table) = &mut *lock(&self.table) {
             table.session_began(None, node, began);
@@ -162,14 +163,14 @@ impl<L: Line> Leases<L> {
         self.changed.notify_one();
     }
 
-    /// A session ended here.
+    /// Records that a session ended on this server.
     pub fn left(&self) {
         self.changed.notify_one();
     }
 
-    /// What answers other servers' reports.
+    /// Returns the handler for other servers' reports.
     pub fn handler(self: &Arc<Self>) -> Arc<dyn PeerHandler> {
-        // Weak: whoever holds the handler is held by the store.
+        // A weak reference avoids a cycle: the store owns the handler's owner.
         Arc::new(Handler(Arc::downgrade(self)))
     }
 }
@@ -178,7 +179,8 @@ fn others(status: &ConsensusStatus) -> BTreeSet<u64> {
     status.members.keys().copied().filter(|id| *id != status.server).collect()
 }
 
-/// Watches this server's own standing, and as leader all nodes.
+/// Closes sessions when this server loses contact with the leader. On the leader, declares nodes with expired leases
+/// down.
 pub async fn watch<L: Line>(leases: Arc<Leases<L>>) {
     let clock = leases.store.env.clock.clone();
     let mut last = clock.monotonic();
@@ -208,7 +210,7 @@ pub async fn watch<L: Line>(leases: Arc<Leases<L>>) {
             }
         }
         let state = leases.store.state();
-        // On every server, leader or not: a revoked node is out within a look.
+        // Runs on every server, so that a revoked node is disconnected within one check.
         leases.sessions.prune(&state);
         let (Some(serving_since), true) = (serving, leads(&status)) else {
             *lock(&leases.table) = None;
@@ -219,7 +221,7 @@ pub async fn watch<L: Line>(leases: Arc<Leases<L>>) {
             let mut held = lock(&leases.table);
             let fresh = held.is_none();
             let table = held.get_or_insert_with(|| Table::new(now, serving_since));
-            // Those that were up when we began are judged by what is heard of them.
+            // Nodes that were already up when this leadership began get no new lease; their heartbeats decide.
             if !fresh && before.index > 0 {
                 came_up(&before, &state).for_each(|node| table.came_up(node, now));
             }
@@ -228,7 +230,7 @@ pub async fn watch<L: Line>(leases: Arc<Leases<L>>) {
                 table.prune(now, &others, |node| state.nodes.contains_key(&node));
                 let up = state.nodes.values().filter(|n| n.up).map(|n| n.id);
                 let verdict = table.judge(now, up, &others, &|node| leases.sessions.last_heard(node));
-                // Deadlines only move on, except while servers still tell what they hear.
+                // Deadlines only move later, except while servers are still sending their first reports.
                 look_at = verdict.look_at.min(now + 2 * CHECK);
                 verdict.down
             } else {
@@ -254,7 +256,7 @@ pub async fn watch<L: Line>(leases: Arc<Leases<L>>) {
     }
 }
 
-/// Nodes that are up now and were not. Costs as much as the two states differ.
+/// Returns the nodes that went from down to up. The cost is proportional to the difference between the states.
 fn came_up<'a>(before: &'a State, now: &'a State) -> impl Iterator<Item = NodeId> + 'a {
     before.nodes.diff(&now.nodes).filter_map(|change| match change {
         DiffItem::Add(_, node) if node.up => Some(node.id),
@@ -263,7 +265,7 @@ fn came_up<'a>(before: &'a State, now: &'a State) -> impl Iterator<Item = NodeId
     })
 }
 
-/// Tells the leader what this server hears.
+/// Reports this server's sessions and their heartbeats to the leader.
 pub async fn report<L: Line>(leases: Arc<Leases<L>>) {
     let env = &leases.store.env;
     let clock = &env.clock;
@@ -275,7 +277,7 @@ pub async fn report<L: Line>(leases: Arc<Leases<L>>) {
         tokio::select! {
             () = leases.stop.cancelled() => return,
             () = clock.sleep(wait) => {}
-            // Many at once travel together.
+            // Debounce, so that a burst of changes goes into one report.
             () = leases.changed.notified() => clock.sleep(REPORT_SOON).await,
         }
         let status = leases.store.status();
@@ -289,14 +291,15 @@ pub async fn report<L: Line>(leases: Arc<Leases<L>>) {
             continue;
         }
         let now = clock.monotonic();
-        // One that is closed says so by a start of now: nothing it heard counts, and yet the leader must know it lives.
+        // A server that is not serving reports `now`: its heartbeats do not count, but the leader still learns that it
+        // is alive.
         let serving_since = leases.serving_since(now, &status).unwrap_or(now);
         let report = reporter.report(now, serving_since, &leases.sessions.hearings(now));
         let asked = peers.ask_leader(report.encode().into(), ANSWER_WITHIN);
         let answer = tokio::select! {
             () = leases.stop.cancelled() => return,
             answer = asked => answer,
-            // The new one waits for our report; the old one may never answer.
+            // The new leader is waiting for this report, and the old one may never respond.
             () = leader_changed(&leases.store, status.leader) => Err(PeerError::Timeout),
         };
         wait = match answer.map(|bytes| LeaseAnswer::decode(&bytes)) {
@@ -313,7 +316,7 @@ pub async fn report<L: Line>(leases: Arc<Leases<L>>) {
                 }
                 match answer {
                     LeaseAnswer::NotLeading => REPORT_RETRY,
-                    _ if again => Duration::from_millis(1), // a pause, so that a mistake of ours cannot spin
+                    _ if again => Duration::from_millis(1), // pause, so that a bug cannot cause a busy loop
                     _ => REPORT_EVERY,
                 }
             }
@@ -337,7 +340,7 @@ async fn leader_changed(store: &Store, leader: Option<u64>) {
     }
 }
 
-/// Takes the reports of other servers.
+/// Handles lease reports from other servers.
 struct Handler<L>(Weak<Leases<L>>);
 
 impl<L: Line> PeerHandler for Handler<L> {
@@ -376,7 +379,8 @@ fn take<L: Line>(leases: &Leases<L>, from: u64, kind: PeerRpc, body: &[u8]) -> R
     if matches!(answer, LeaseAnswer::Taken { .. }) {
         for node in joined {
             let Some(own) = leases.sessions.began(node) else { continue };
-            // Ours is the older one, or else the other server is told with its next answer.
+            // Close the local session if it is the older one. Otherwise the next response tells the other server to
+            // close its session.
             if let Some(younger) = table.session_began(None, node, own) {
                 leases.sessions.replace(node, younger);
             }

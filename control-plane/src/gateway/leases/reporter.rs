@@ -1,4 +1,4 @@
-//! A server's side of the lease reports: what to tell the leader, given what it holds already. Pure.
+//! Builds a server's lease reports as deltas against what the leader has acknowledged. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,24 +8,25 @@ use optimus_common::NodeId;
 use super::FRESH;
 use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
 
-/// A node this server hears, or heard lately. Times on its own monotonic clock.
+/// A node that this server hears from, or heard from recently. Times are on this server's monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hearing {
     pub heard: Duration,
-    /// When its session began; `None`: it has none any more.
+    /// The start of the node's session, or `None` if the session has ended.
     pub session: Option<Duration>,
 }
 
-/// What the leader is known to hold.
+/// The set of sessions that the leader has acknowledged.
 #[derive(Debug, Clone)]
 struct Acked {
     version: u64,
     nodes: BTreeMap<NodeId, Duration>,
-    /// When that was so.
+    /// When the set was captured.
     at: Duration,
 }
 
-/// Makes reports. One is in flight at a time: [`Reporter::report`], then [`Reporter::answered`] or [`Reporter::lost`].
+/// Builds reports. Only one is in flight at a time: call [`Reporter::report`], then [`Reporter::on_response`] or
+/// [`Reporter::on_failure`].
 #[derive(Debug)]
 pub struct Reporter {
     server: u64,
@@ -37,13 +38,14 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// `incarnation`: random, so that a server that starts again is not taken for the one before.
+    /// `incarnation` must be random, so that a restarted server is not mistaken for its previous run.
     pub fn new(server: u64, incarnation: u64) -> Self {
         Reporter { server, incarnation, seq: 0, version: 0, acked: None, in_flight: None }
     }
 
-    /// The next report. `hearings`: every node connected or heard lately. `serving_since`: since when agents may connect
-    /// here; what was heard before is not told, as it was not listened for all the time since.
+    /// Builds the next report. `contacts` lists every node that is connected or was heard recently. `serving_since` is
+    /// when this server started accepting sessions; earlier contacts are omitted, because the server has not listened
+    /// continuously since then.
     pub fn report(&mut self, now: Duration, serving_since: Duration, hearings: &BTreeMap<NodeId, Hearing>) -> LeaseReport {
         let age = |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
         let mut nodes = BTreeMap::new();
@@ -70,10 +72,10 @@ impl Reporter {
             },
             Some(acked) => {
                 let joined = nodes.iter().filter(|(node, began)| acked.nodes.get(*node) != Some(*began));
-                // One that is not even heard lately has no last word worth telling.
+                // A node that was not heard recently is reported with the maximum age.
                 let gone = acked.nodes.keys().filter(|node| !nodes.contains_key(*node));
                 let gone = gone.map(|node| last_words(node).unwrap_or((*node, u32::MAX)));
-                // Came and went since.
+                // Nodes that connected and disconnected since the acknowledged report.
                 let passed = hearings.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
                 let passed = passed.filter_map(|(node, _)| last_words(node));
                 Content::Changes {
@@ -88,7 +90,7 @@ impl Reporter {
             Content::Changes { joined, left, .. } => !joined.is_empty() || !left.is_empty(),
         };
         if changed {
-            self.version += 1; // of a lost report too: one version never names two sets
+            self.version += 1; // even if the report is lost, so that a version never identifies two sets
         }
         let version = if changed { self.version } else { self.acked.as_ref().map_or(self.version, |acked| acked.version) };
         self.seq += 1;
@@ -108,7 +110,7 @@ impl Reporter {
         }
     }
 
-    /// Takes the leader's answer. True: the next report is due at once.
+    /// Processes the leader's response. Returns true if the next report is due immediately.
     pub fn answered(&mut self, answer: &LeaseAnswer) -> bool {
         let sent = self.in_flight.take();
         match answer {
@@ -127,12 +129,12 @@ impl Reporter {
         }
     }
 
-    /// No answer came: the leader may or may not have it, and finds out by the version.
+    /// Records that no response arrived. The leader may or may not have the report, and detects which from the version.
     pub fn lost(&mut self) {
         self.in_flight = None;
     }
 
-    /// There may be another leader: it gets the whole set.
+    /// Makes the next report a full one, because the leader may have changed.
     pub fn start_over(&mut self) {
         self.acked = None;
     }

@@ -1,15 +1,18 @@
-//! What the leader knows of all leases, and its verdict on who is down. Pure.
+//! The leader's table of all leases, which decides which nodes are down. Performs no I/O.
 //!
-//! For each server the set of nodes connected there, and one time before which none of them was last heard; for nodes
-//! that left, their last word. A beat of a server without changes costs the same for one node and for ten thousand.
+//! For each server, the table holds the connected nodes and one lower bound on when they were last heard. For
+//! disconnected nodes, it holds the time of their last contact. A report without changes costs the same for one node as
+//! for ten thousand.
 //!
-//! When does silence count?
-//! - A node is down when no server has heard it for [`LEASE`].
-//! - A new leader knows nothing at first. Once every server has told what it hears, silence counts from the true last
-//!   word, as if the leader had not changed. A server that does not tell (it died, or has just started, as this one may have) may have heard
-//!   nodes until the end, so as long as one is missing silence counts from the leader's beginning at the earliest.
-//! - A node nobody has heard gets a lease from the leader's beginning; after a start of the whole cluster, [`GRACE`].
-//! - Nodes of a server that falls silent get [`MOVE`] on top, to show up elsewhere.
+//! Expiry rules:
+//! - A node is down when no server has heard from it for [`LEASE`].
+//! - A new leader starts with an empty table. Once every server has reported, leases run from the true last contact, as
+//!   if the leader had not changed. A server that has not reported (it died, or has just started, as this one may have)
+//!   may have heard nodes until the end. So while one is missing, leases run from the start of the leadership at the
+//!   earliest.
+//! - A node that no server has heard gets a lease from the start of the leadership, or [`GRACE`] after the whole
+//!   cluster starts.
+//! - The nodes of a server that goes silent get an extra [`RECONNECT_GRACE`] to connect elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,10 +24,10 @@ use super::super::{GRACE, LEASE};
 use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
 use super::{MOVE, RECENT, SILENT_SERVER};
 
-/// A node of this server itself, as [`Table::judge`] asks for it.
+/// Returns when this server itself last heard a node, for [`LeaseTable::find_expired`].
 pub type OwnHeard<'a> = &'a dyn Fn(NodeId) -> Option<Duration>;
 
-/// What one other server has told. Times are on the leader's monotonic clock.
+/// The reported state of one other server. Times are on the leader's monotonic clock.
 #[derive(Debug)]
 struct Reported {
     incarnation: u64,
@@ -33,13 +36,13 @@ struct Reported {
     hash: u64,
     /// Connected nodes and when their sessions began.
     nodes: BTreeMap<NodeId, Duration>,
-    /// Those of them not heard lately, with their last word.
+    /// Connected nodes that were not heard recently, with the time of their last contact.
     silent: BTreeMap<NodeId, Duration>,
-    /// All others were heard at this time or later.
+    /// All other connected nodes were heard at this time or later.
     all_heard: Duration,
     last_report: Duration,
     serving_since: Duration,
-    /// Nodes with a younger session elsewhere, to be told in the next answer: when that began.
+    /// Nodes that have a newer session elsewhere, with its start time. Sent in the next response.
     replaced: BTreeMap<NodeId, Duration>,
 }
 
@@ -50,23 +53,23 @@ impl Reported {
     }
 }
 
-/// The leases of one leadership.
+/// The leases tracked during one period of leadership.
 #[derive(Debug)]
 pub struct Table {
-    /// When this server began to lead, or to listen again.
+    /// When this server became the leader or resumed after a suspension.
     since: Duration,
-    /// Since when this server itself has been open to agents.
+    /// Since when this server itself has been accepting sessions.
     own_serving_since: Duration,
     servers: BTreeMap<u64, Reported>,
-    /// Last words of nodes that left a server, and of nodes that came up lately.
+    /// Last contact with nodes that disconnected from a server or recently came up.
     last: BTreeMap<NodeId, Duration>,
 }
 
-/// Who is down.
+/// The result of an expiry check.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub down: Vec<NodeId>,
-    /// No other node can be down before this time.
+    /// No other lease can expire before this time.
     pub look_at: Duration,
 }
 
@@ -75,13 +78,13 @@ impl Table {
         Table { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last: BTreeMap::new() }
     }
 
-    /// Takes a report. Nothing of it is in the future, whatever it says.
+    /// Applies a report. No time derived from it can be in the future.
     pub fn take(&mut self, now: Duration, report: LeaseReport) -> LeaseAnswer {
         let LeaseReport { server, incarnation, seq, serving, version, count, hash, within, silent, content } = report;
         let at = |age: u32| now.saturating_sub(Duration::from_millis(age.into()));
         let known = self.servers.get_mut(&server);
         if known.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
-            return LeaseAnswer::SendFull; // overtaken by a later one; whoever still waits for an answer starts over
+            return LeaseAnswer::SendFull; // superseded by a later report; a sender that is still waiting starts over
         }
         let mut joined = Vec::new();
         match content {
@@ -132,7 +135,7 @@ impl Table {
         }
         let Some(known) = self.servers.get_mut(&server) else { return LeaseAnswer::SendFull };
         if known.hash != hash || known.nodes.len() != count as usize {
-            // Nothing of what we hold of this server can be trusted; its nodes keep their last words.
+            // The stored set for this server is out of sync. Its nodes keep their last contact times.
             known.version = u64::MAX;
             return LeaseAnswer::SendFull;
         }
@@ -150,8 +153,9 @@ impl Table {
         LeaseAnswer::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
     }
 
-    /// A session began at server `at` (`None`: here). Of two sessions of a node the older one is to end, as on one server:
-    /// other servers are told in their next answer. Gives when a younger one elsewhere began, if there is one.
+    /// Records that a session began on server `at` (`None` for this server). If a node has two sessions, the older one
+    /// must end, as it would on a single server; other servers are told in their next response. Returns the start of a
+    /// newer session elsewhere, if there is one.
     pub fn session_began(&mut self, at: Option<u64>, node: NodeId, began: Duration) -> Option<Duration> {
         let mut younger = None;
         for (&server, reported) in &mut self.servers {
@@ -168,13 +172,14 @@ impl Table {
         younger
     }
 
-    /// The server another server's report says a node is connected to.
+    /// Returns the other server that reports a session with `node`.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
         let holding = self.servers.iter().filter_map(|(&id, s)| Some((*s.nodes.get(&node)?, id)));
         holding.max().map(|(_, id)| id)
     }
 
-    /// Keeps the last words of a server's nodes. `vanished`: it ended, and its nodes must look for another server.
+    /// Moves the last contact times of a server's nodes into `last_contact`. `vanished` means that the server stopped,
+    /// so its nodes must find another.
     fn fold(&mut self, reported: Reported, now: Duration, vanished: impl Fn(&Reported) -> bool) {
         let extra = if vanished(&reported) { (reported.last_report + MOVE).min(now) } else { Duration::ZERO };
         for &node in reported.nodes.keys() {
@@ -183,7 +188,7 @@ impl Table {
         }
     }
 
-    /// A node was brought up just now, which takes a server that hears it.
+    /// Records that a node was just marked up, which implies that a server heard from it.
     pub fn came_up(&mut self, node: NodeId, now: Duration) {
         heard_at(&mut self.last, node, now);
     }
@@ -199,11 +204,11 @@ impl Table {
         self.last.retain(|&node, _| is_node(node));
     }
 
-    /// The nodes to declare down. `up`: those the state has as up; `others`: the other servers of the cluster;
-    /// `own`: when this server last heard a node.
+    /// Finds the nodes to declare down. `up` lists the nodes that are up in the state, `others` the other servers, and
+    /// `own` returns when this server last heard a node.
     pub fn judge(&self, now: Duration, up: impl Iterator<Item = NodeId>, others: &BTreeSet<u64>, own: OwnHeard<'_>) -> Verdict {
-        // One that began to serve shortly before we began to lead may have been the server of anyone until it was stopped. So
-        // may this one.
+        // A server that started serving shortly before this leadership began may have held any node's session until it
+        // stopped. That includes this server.
         let watched = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
         let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| watched(server));
         let cluster_since = self.servers.values().map(|s| s.serving_since).fold(self.own_serving_since, Duration::min);

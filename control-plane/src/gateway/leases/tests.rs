@@ -1,4 +1,4 @@
-//! Reporters, a network that loses what it likes, and a leader's table: no Raft, no clock.
+//! Tests of the reporters and the leader's table over a lossy network, without Raft or a real clock.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +21,12 @@ const fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// Clocks of servers have nothing to do with each other.
+/// Gives each server an unrelated clock.
 fn clock_of(server: u64, now: Duration) -> Duration {
     now + ms(server * 1_000_000)
 }
 
-/// One server as far as leases go. Times are the world's.
+/// A model of one server's lease state. Times are on the test's global clock.
 struct Server {
     id: u64,
     serving_since: Duration,
@@ -56,7 +56,7 @@ impl Server {
         let report = self.reporter.report(own(now), own(self.serving_since), &hearings);
         LeaseReport::decode(&report.encode()).unwrap()
     }
-    /// Reports until the leader has it.
+    /// Reports until the leader has acknowledged the report.
     fn tell(&mut self, table: &mut Table, now: Duration) {
         for _ in 0..3 {
             let answer = table.take(now, self.report(now));
@@ -117,10 +117,10 @@ fn a_leader_change_restarts_no_lease_once_all_servers_have_told() {
 fn nodes_of_a_leader_that_died_have_a_lease_to_move_and_those_that_died_with_it_no_more() {
     let since = LONG;
     let mut b = Server::new(2, ms(0));
-    b.hear(node(1), since - ms(1000)); // moved here before
+    b.hear(node(1), since - ms(1000)); // moved here earlier
     let mut table = Table::new(since, ms(0));
     b.tell(&mut table, since + ms(100));
-    // Server 1 was the leader and is dead; nodes 2 and 3 were there, 2 moves within two seconds.
+    // Server 1, the leader, died with nodes 2 and 3 connected. Node 2 moves within two seconds.
     b.hear(node(2), since + ms(2000));
     b.tell(&mut table, since + ms(2050));
     for step in 0..100 {
@@ -136,9 +136,9 @@ fn nodes_of_a_leader_that_died_have_a_lease_to_move_and_those_that_died_with_it_
 #[test]
 fn a_server_that_died_and_came_back_at_once_proves_nothing_about_its_nodes() {
     let since = LONG;
-    // It led, was killed, runs again, and follows before the next leader has begun.
+    // Server 1 was the leader, was killed, and restarted as a follower before the next leadership began.
     let (mut a, mut c) = (Server::new(1, since - ms(300)), Server::new(3, ms(0)));
-    c.hear(node(1), since - ms(8000)); // left for the server that died
+    c.hear(node(1), since - ms(8000)); // moved to the server that died
     c.close(node(1));
     let mut table = Table::new(since, ms(0));
     a.tell(&mut table, since + ms(100));
@@ -156,7 +156,7 @@ fn after_a_start_of_the_whole_cluster_all_nodes_have_the_grace() {
     c.tell(&mut table, since + ms(100));
     assert_eq!(down(&table, since + ms(9000), &[1], &[2, 3]), []);
     assert_eq!(down(&table, since + ms(9001), &[1], &[2, 3]), [node(1)]);
-    // With one server that has been there all the time it is no start of the cluster.
+    // If one server has been up all along, the cluster has not restarted.
     let mut d = Server::new(4, ms(0));
     d.tell(&mut table, since + ms(100));
     assert_eq!(down(&table, since + ms(5001), &[1], &[2, 3, 4]), [node(1)]);
@@ -176,7 +176,7 @@ fn nodes_of_a_server_that_falls_silent_have_time_to_show_up_elsewhere() {
     assert_eq!(at(cut + ms(2501)), [node(2)], "it was silent before its server was");
     assert_eq!(at(cut + LEASE + MOVE), [node(2)]);
     assert_eq!(at(cut + LEASE + MOVE + ms(1)), [node(1), node(2)]);
-    // It starts again, with other sessions.
+    // The server restarts without those sessions.
     let mut again = Server::new(2, cut + ms(600));
     again.tell(&mut table, cut + ms(700));
     let at = |now| down(&table, now, &[1], &[2]);
@@ -215,13 +215,13 @@ fn beats_are_small_and_lost_reports_and_answers_are_noticed() {
     let answer = table.take(LONG + ms(500), beat);
     assert!(matches!(answer, LeaseAnswer::Taken { .. }) && !b.reporter.answered(&answer));
 
-    // The report is lost: the next one carries its change.
+    // The report is lost, so the next one carries its change.
     b.hear(node(5000), LONG + ms(600));
     let _ = b.report(LONG + ms(600));
     b.reporter.lost();
     b.tell(&mut table, LONG + ms(700));
     assert_eq!(table.holder(node(5000)), Some(2));
-    // The answer is lost: the leader has moved on, and asks for all.
+    // The response is lost. The leader has a newer version and asks for a full report.
     b.close(node(7));
     let lost = b.report(LONG + ms(800));
     assert!(matches!(table.take(LONG + ms(800), lost.clone()), LeaseAnswer::Taken { .. }));
@@ -230,12 +230,12 @@ fn beats_are_small_and_lost_reports_and_answers_are_noticed() {
     assert!(b.reporter.answered(&LeaseAnswer::SendFull));
     b.tell(&mut table, LONG + ms(900));
     assert_eq!(table.holder(node(7)), None);
-    // One that arrives late changes nothing.
+    // A late report changes nothing.
     b.hear(node(7), LONG + ms(950));
     b.tell(&mut table, LONG + ms(950));
     assert_eq!(table.take(LONG + ms(1000), lost), LeaseAnswer::SendFull);
     assert_eq!(table.holder(node(7)), Some(2));
-    // Another leader asks for all.
+    // A new leader asks for a full report.
     let mut next = Table::new(LONG + ms(1000), ms(0));
     assert_eq!(next.take(LONG + ms(1000), b.report(LONG + ms(1000))), LeaseAnswer::SendFull);
     b.reporter.answered(&LeaseAnswer::SendFull);
@@ -270,17 +270,17 @@ fn of_two_sessions_of_a_node_the_older_server_is_told() {
     let answer = table.take(LONG + ms(3500), b.report(LONG + ms(3500)));
     assert!(matches!(&answer, LeaseAnswer::Taken { replaced, .. } if *replaced == [(node(1), 500)]), "{answer:?}");
     assert_eq!(table.holder(node(1)), Some(3));
-    // Here, on the leader, a younger one begins, and an older one is known.
+    // On the leader itself: first a newer session starts, then an older one.
     assert_eq!(table.session_began(None, node(1), LONG + ms(4000)), None);
     assert_eq!(table.session_began(None, node(1), LONG + ms(2000)), Some(LONG + ms(3000)));
     let answer = table.take(LONG + ms(4100), c.report(LONG + ms(4100)));
     assert!(matches!(&answer, LeaseAnswer::Taken { replaced, .. } if *replaced == [(node(1), 100)]), "{answer:?}");
 }
 
-/// One step of the world; each takes some time.
+/// One step of the simulation. Each takes some time.
 #[derive(Debug, Clone)]
 enum Step {
-    /// A node beats at the server it is at, or moves there.
+    /// A node sends a heartbeat to `server`, connecting to it if necessary.
     Beat {
         node: u128,
         server: usize,
@@ -290,15 +290,15 @@ enum Step {
         node: u128,
         server: usize,
     },
-    /// Each server reports; a bit says what is lost: the report, then the answer.
+    /// Each server reports. The low bits of `lost` drop reports, and the high bits drop responses.
     Reports {
         lost: u8,
     },
-    /// Another server leads.
+    /// Leadership moves to `server`.
     Lead {
         server: usize,
     },
-    /// A server starts again.
+    /// A server restarts.
     Restart {
         server: usize,
     },
@@ -316,8 +316,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whatever is lost and whoever leads: a node that some server has heard within the last second is never down, and one
-/// that all were deaf to for long is, as long as one leader could ask all servers.
+/// Under any message loss and leader changes, a node that some server heard within the last second is never down. A
+/// node that no server has heard for a long time is down, provided that one leader has had reports from all servers.
 #[test]
 fn who_is_heard_is_not_down_and_who_is_not_is() {
     let judged = std::cell::Cell::new((0u64, 0u64));
@@ -327,7 +327,7 @@ fn who_is_heard_is_not_down_and_who_is_not_is() {
         let mut heard: BTreeMap<NodeId, (Duration, usize)> = BTreeMap::new();
         let (mut leader, mut since) = (0usize, now);
         let mut table = Table::new(now, ms(0));
-        // The last time each server's report got through, whole.
+        // When each server's report last reached the leader.
         let mut told = [None::<Duration>; 3];
         let mut lossy = now;
         for (step, took) in steps {
@@ -367,7 +367,7 @@ fn who_is_heard_is_not_down_and_who_is_not_is() {
                 }
                 Step::Lead { .. } => {}
                 Step::Restart { server } => {
-                    // Its sessions end with it, and with it what it had heard and not told.
+                    // A restart ends the server's sessions and loses the contacts that it had not reported.
                     heard.retain(|_, (at, s)| *s != server || told[server].is_some_and(|t| t >= *at));
                     servers[server] = Server::new(server as u64, now);
                     if server == leader {
@@ -385,7 +385,7 @@ fn who_is_heard_is_not_down_and_who_is_not_is() {
             let verdict = table.judge(now, up.iter().copied(), &others, &|n| own.get(&n).map(|h| h.heard));
             for (&n, &(at, server)) in &heard {
                 let is_down = verdict.down.contains(&n);
-                // The leader hears it itself, or was told; or its server has told this leader nothing yet.
+                // The leader heard the node itself, got a report of it, or has had no report from its server yet.
                 let known = server == leader || told[server].map_or(now - since <= LEASE, |t| t >= at);
                 if known && now - at <= ms(1000) {
                     judged.set((judged.get().0 + 1, judged.get().1));

@@ -1,7 +1,8 @@
-//! What servers and leader say to each other about leases: [`PeerRpc::Leases`](crate::raft::PeerRpc::Leases) bodies.
+//! Lease messages between servers and the leader: the bodies of [`PeerRpc::Leases`](crate::raft::PeerRpc::Leases).
 //!
-//! Frames as everywhere on the wire (kind, version, bincode), so that a server of another release is refused instead of
-//! misread. All times are ages on the sender's monotonic clock, in milliseconds: clocks of two servers are never compared.
+//! They use the standard frame format (kind, version, bincode), so that an incompatible message is refused instead of
+//! misread. All times are ages in milliseconds on the sender's monotonic clock, so the clocks of two servers are never
+//! compared.
 
 use optimus_common::NodeId;
 use optimus_common::codec::{self, DecodeError, FRAME_HEAD};
@@ -10,55 +11,57 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 const REPORT: (u16, u16) = (601, 1);
 const ANSWER: (u16, u16) = (602, 1);
 
-/// Most nodes in one report; beyond it a report is refused. 20 bytes a node.
+/// Maximum number of nodes in a report; larger reports are refused. Each node takes 20 bytes.
 pub const NODES_MAX: usize = 100_000;
 
-/// Of a server to the leader: which nodes it hears. A beat without changes and without silent nodes is some 40 bytes,
-/// however many nodes there are.
+/// A server's report to the leader of the nodes it hears from. Without changes or silent nodes, a report takes about 40
+/// bytes regardless of the number of nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseReport {
-    /// Who reports; must be the server the transport has proven.
+    /// The sender. Must match the server that the transport authenticated.
     pub server: u64,
-    /// Random, made when the server starts.
+    /// Random value chosen at server startup.
     pub incarnation: u64,
-    /// Grows with each report of an incarnation; a late one is ignored.
+    /// Increases with each report of an incarnation. A late report is ignored.
     pub seq: u64,
-    /// For how long the server has been open to agents without a break.
+    /// How long the server has been accepting sessions without interruption.
     pub serving: u64,
-    /// The set after `content`: its version, count and [`hash`](hash_of).
+    /// Version, size and [`hash`](hash_of) of the set after `content` is applied.
     pub version: u64,
     pub count: u32,
     pub hash: u64,
-    /// Every node of the set that is not in `silent` was heard within so long.
+    /// Every node in the set that is not in `silent` was heard within this time.
     pub within: u32,
-    /// Nodes of the set that were not, each with its true age.
+    /// The remaining nodes of the set, each with the time since it was last heard.
     pub silent: Vec<(NodeId, u32)>,
     pub content: Content,
 }
 
-/// What changed in the set of connected nodes.
+/// The set of connected nodes, in full or as a delta.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    /// The whole set, each node with the age of its session, and the nodes that left lately with the age of their last word.
+    /// The whole set with each session's age, and the recently disconnected nodes with the time since they were last
+    /// heard.
     Full { nodes: Vec<(NodeId, u32)>, left: Vec<(NodeId, u32)> },
-    /// What differs from version `base`.
+    /// The changes since version `base`.
     Changes { base: u64, joined: Vec<(NodeId, u32)>, left: Vec<(NodeId, u32)> },
 }
 
-/// Of the leader.
+/// The leader's response to a [`LeaseReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseAnswer {
-    /// Taken. `replaced`: nodes whose session at another server is younger than so many milliseconds; older ones here end.
+    /// The report was accepted. `replaced` lists nodes with the age in milliseconds of their session on another server;
+    /// older local sessions must end.
     Taken { version: u64, replaced: Vec<(NodeId, u32)> },
-    /// The leader does not hold the version these changes start from: send the whole set.
+    /// The leader does not have the delta's base version and needs the whole set.
     SendFull,
-    /// The server asked does not lead, or has lost its quorum.
+    /// The receiver is not the leader, or has lost its quorum.
     NotLeading,
 }
 
-/// A digest of a set that changes in constant time: the xor over all members.
+/// Hashes one node. A set's digest is the XOR over its members, so it can be updated in constant time.
 pub fn hash_of(node: NodeId) -> u64 {
-    // splitmix64 over both halves: ids are time-ordered, so their plain xor would collide.
+    // splitmix64 over both halves: ids are time-ordered, so their plain XOR would collide.
     let (high, low) = node.0.as_u64_pair();
     mix(mix(high) ^ low)
 }
@@ -153,7 +156,7 @@ mod tests {
         }
     }
 
-    /// As release 0.1 writes it; servers of two releases talk during an upgrade.
+    /// The bytes that release 0.1 writes. Servers of two releases communicate during an upgrade.
     #[test]
     fn the_bytes_of_version_1_still_decode() {
         let beat = LeaseReport {

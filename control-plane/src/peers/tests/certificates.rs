@@ -1,4 +1,4 @@
-//! Who is let in, at either end.
+//! Tests of peer authentication at both ends of a connection.
 
 use super::*;
 
@@ -56,19 +56,19 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     append(&one, &two.peer(), "of this cluster").await.unwrap();
 
-    // Its certificate is refused by us,
+    // The caller refuses a foreign server's certificate.
     let foreign = other.server(2);
     let settings = PeerSettings { roots: other.roots.clone(), ..world.settings(2, foreign) };
     let impostor = Listening::start(settings, echo.clone(), None);
     let fresh = world.caller(3);
     let reason = refused(&fresh, &impostor.peer()).await;
     println!("{reason}");
-    // and we by it, also when the foreigner trusts our authority.
+    // The callee refuses a foreign caller, even one that trusts this cluster's CA.
     let foreigner = QuicPeers::new(world.settings(1, other.server(1))).unwrap();
     let reason = refused(&foreigner, &two.peer()).await;
     assert!(reason.contains("another cluster"), "{reason}");
 
-    // A certificate of our authority that names another cluster.
+    // A certificate from this cluster's CA that names another cluster.
     let key = Key::generate().unwrap();
     let secret = Key::generate().unwrap();
     let ca_key = secret.to_pkcs8();
@@ -99,7 +99,7 @@ async fn after_a_hundred_days_off_members_still_find_each_other() {
     append(&one, &two.peer(), "both certificates have expired").await.unwrap();
 }
 
-/// One host's clock runs hours ahead, and it certifies itself by it.
+/// One host's clock is hours ahead, and the host issues its own certificate with that time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_from_the_future_counts_only_with_the_key_on_record() {
     let world = World::new();
@@ -112,7 +112,7 @@ async fn a_certificate_from_the_future_counts_only_with_the_key_on_record() {
     assert!(matches!(refused, Err(PeerError::Unreachable(_) | PeerError::NotSent(_))), "{refused:?}");
 }
 
-/// An expired certificate, with the record of its key as `key` at the end that looks at it.
+/// Calls with expired certificates, while the verifying end has `key` pinned for the caller (`ours`) or the callee.
 async fn expired(ours: bool, key: Option<[u8; 32]>) -> Result<Bytes, PeerError> {
     let world = World::new();
     let (first, second) = (world.server(1), world.server(2));
@@ -170,7 +170,7 @@ async fn a_removed_server_is_out_at_its_next_call_and_stays_out() {
     let again = QuicPeers::new(one.settings.clone()).unwrap();
     let reason = refused(&again, &two.peer()).await;
     assert!(reason.contains("revoked"), "{reason}");
-    // And the other way: nobody calls a server that was removed.
+    // In the other direction, no server calls a removed one.
     world.pins.set(1, [1; 32]);
     world.pins.remove(2);
     let fresh = world.caller(3);

@@ -1,4 +1,4 @@
-//! Three servers whose consensus runs over these connections.
+//! Tests of a three-server Raft cluster over real peer connections.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::raft::{Capture, Machine, ProposeError, RaftConfig, RaftNode, Role, Tuning};
 
-/// Numbers under names.
+/// A key-value state machine.
 #[derive(Default)]
 pub(super) struct Table {
     values: BTreeMap<String, u64>,
@@ -39,7 +39,7 @@ impl Machine for Table {
     }
 }
 
-/// The node, once it runs: its port must be known before.
+/// Forwards requests to the node once it has started. The port must be bound before that.
 #[derive(Default)]
 struct Late(OnceLock<RaftNode<Table>>);
 
@@ -75,7 +75,7 @@ impl Member {
         Member { node, peers, seen, listening, disk }
     }
 
-    /// The network falls away first, as when a process dies.
+    /// Stops the network first, as when a process dies.
     async fn kill(self) -> (PeerSettings, SocketAddr, MemDisk) {
         let Member { node, peers, seen: _, listening, disk } = self;
         let (settings, addr) = listening.kill();

@@ -1,4 +1,4 @@
-//! The gateway passes servers on, by what they say they speak.
+//! Tests that the gateway routes peer connections by ALPN.
 
 use tokio_util::sync::CancellationToken;
 

@@ -1,4 +1,4 @@
-//! A member that breaks the protocol.
+//! Tests with a member that violates the protocol.
 
 use optimus_host::tls::{ExpectedServer, SERVER_NAME, peer_client};
 use quinn::{Connection, ConnectionError};
@@ -6,7 +6,7 @@ use quinn::{Connection, ConnectionError};
 use super::*;
 use crate::peers::BODY_MAX;
 
-/// Connects as server `number` does, and leaves the rest to the test.
+/// Opens a raw connection with the credentials of server `number`.
 async fn raw(world: &World, number: u64, to: &Listening) -> (Endpoint, Connection) {
     let settings = world.settings(number, world.server(number));
     let expected = ExpectedServer { cluster: world.cluster, server: to.settings.server };
@@ -21,7 +21,7 @@ fn head(kind: u8, length: u32) -> Vec<u8> {
     [&[kind][..], &length.to_le_bytes()].concat()
 }
 
-/// The code with which the other side closes the connection.
+/// Waits for the other side to close the connection, and returns its close code.
 async fn close_code(connection: &Connection) -> u64 {
     match tokio::time::timeout(TTL, connection.closed()).await.expect("it is closed within 10 s") {
         ConnectionError::ApplicationClosed(frame) => frame.error_code.into_inner(),
@@ -97,7 +97,7 @@ async fn a_taken_back_request_is_not_handled_and_costs_no_connection() {
     let echo = Arc::new(Echo::default());
     let two = world.start(2, echo.clone());
     let (_endpoint, connection) = raw(&world, 3, &two).await;
-    // Far more than may be open at once.
+    // Far more streams than may be open at once.
     for _ in 0..500 {
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         send.write_all(&head(1, 100)).await.unwrap();

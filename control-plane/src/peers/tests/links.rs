@@ -1,4 +1,4 @@
-//! One caller, one called.
+//! Tests of the link between one caller and one server.
 
 use super::*;
 use crate::peers::{BODY_MAX, PART_MAX};
@@ -51,7 +51,7 @@ async fn many_calls_at_once_share_one_dial() {
     eventually("all went over one connection", || two.used() == 1).await;
 }
 
-/// The next request of a stream, whose body is a short text.
+/// Reads a stream's next request, whose body is a short string.
 async fn asked(receive: &mut quinn::RecvStream) -> String {
     let mut head = [0; 5];
     receive.read_exact(&mut head).await.unwrap();
@@ -103,7 +103,7 @@ async fn slow_answers_are_no_reason_to_dial_anew() {
     eventually("one connection, as the peer acknowledged every packet and so is there", || two.used() == 1).await;
 }
 
-/// Calls as a leader does: short ones, again and again.
+/// Repeats short calls, as a leader does, until one succeeds.
 async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while from.call(to.clone(), PeerRpc::Append, Bytes::from_static(b"beat"), Duration::from_millis(100)).await.is_err() {
@@ -120,7 +120,7 @@ async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
         let peer = two.peer();
         until_answered(&one, &peer).await;
         let (settings, addr) = two.kill();
-        // The others keep calling while it is away.
+        // The caller keeps calling while the server is down.
         let back = Instant::now() + Duration::from_millis(away);
         while Instant::now() < back {
             let _ = one.call(peer.clone(), PeerRpc::Append, Bytes::new(), Duration::from_millis(100).min(back - Instant::now())).await;
@@ -194,7 +194,8 @@ async fn after_the_end_calls_fail_at_once() {
     assert!(two.server.close(TTL).await);
 }
 
-/// Sends 32 MiB in parts, `at_once` of them side by side, and appends beside them: how long all took, and each append.
+/// Sends 32 MiB in chunks, `at_once` at a time, with concurrent appends. Returns the total time and each append's
+/// latency.
 async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) {
     let world = World::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
@@ -217,7 +218,7 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
         let at = Instant::now();
         append(&one, &two.peer(), "beat").await.unwrap();
         waits.push(at.elapsed());
-        tokio::time::sleep(Duration::from_millis(2)).await; // the pace of the appends
+        tokio::time::sleep(Duration::from_millis(2)).await; // paces the appends
     }
     for part in parts {
         part.await.unwrap();

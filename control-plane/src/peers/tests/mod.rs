@@ -1,5 +1,5 @@
-//! Servers on loopback sockets, each with a runtime of its own, so that one can end as a killed process does: without a
-//! word to the others.
+//! Test fixtures: servers on loopback sockets. Each has its own runtime, so that it can end like a killed process,
+//! without notifying the others.
 #![allow(clippy::unwrap_used)]
 
 mod certificates;
@@ -32,7 +32,7 @@ use super::{PeerServe as _, PeerServer, PeerSettings, QuicPeers};
 use crate::identity::{Ca, CheckedRequest};
 use crate::raft::{Peer, PeerError, PeerHandler, PeerRpc, PeerTransport as _};
 
-/// The host's clock, moved.
+/// The host's clock plus an adjustable offset.
 #[derive(Default)]
 struct Shifted(AtomicU64);
 
@@ -48,7 +48,7 @@ impl Clock for Shifted {
     }
 }
 
-/// One certificate, for both ends of a connection.
+/// Presents one certificate as both client and server.
 #[derive(Debug)]
 struct Shown(Arc<CertifiedKey>);
 
@@ -70,14 +70,14 @@ fn shown(certificate: Vec<u8>, key: &Key) -> Arc<Shown> {
     Arc::new(Shown(Arc::new(CertifiedKey::from_der(vec![certificate.into()], key.private_der(), &tls::provider()).unwrap())))
 }
 
-/// A cluster's authority and clock.
+/// A test cluster's CA and clock.
 struct World {
     env: Env,
     clock: Arc<Shifted>,
     cluster: ClusterId,
     ca: Ca,
     roots: Arc<Roots>,
-    /// What everybody believes who is given nothing else.
+    /// The pinned keys that every server uses by default.
     pins: Arc<PinTable>,
 }
 
@@ -91,7 +91,7 @@ impl World {
         World { env, clock, cluster, ca, roots, pins: PinTable::new([]) }
     }
 
-    /// A certificate of server `number`, whose key everybody then has on record.
+    /// Issues a certificate for server `number` and pins its key.
     fn server(&self, number: u64) -> Arc<Shown> {
         let key = Key::generate().unwrap();
         self.pins.set(number, key.fingerprint());
@@ -109,12 +109,12 @@ impl World {
         PeerSettings { cluster: self.cluster, server: number, roots, certificate, pins, env }
     }
 
-    /// Server `number` that answers with `handler`.
+    /// Starts server `number` with `handler`.
     fn start(&self, number: u64, handler: Arc<dyn PeerHandler>) -> Listening {
         Listening::start(self.settings(number, self.server(number)), handler, None)
     }
 
-    /// The caller's end of server `number`.
+    /// Creates the client transport of server `number`.
     fn caller(&self, number: u64) -> Arc<QuicPeers> {
         QuicPeers::new(self.settings(number, self.server(number))).unwrap()
     }
@@ -124,9 +124,9 @@ impl World {
     }
 }
 
-/// An endpoint with the certificate of `settings`, driven on a runtime of its own.
+/// Creates an endpoint with the certificate in `settings`, on its own runtime.
 fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) -> (Runtime, Endpoint) {
-    // The certificate is for both ends; its other half is behind the trait.
+    // The same certificate serves both ends, but is accessible only through the client trait.
     let certificate = Shown(settings.certificate.resolve(&[], &[]).unwrap());
     let alpn = [ALPN_AGENT, ALPN_RAFT];
     let tls = tls::machine_server(&settings.roots, Arc::new(certificate), settings.pins.clone(), &alpn, &settings.env.clock).unwrap();
@@ -138,7 +138,7 @@ fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) ->
         let _inside = runtime.enter();
         match transport::server_endpoint(config.clone(), at, secret) {
             Ok(endpoint) => break endpoint,
-            // The one before has ended, but its socket is closed by another thread.
+            // The previous endpoint has stopped, but another thread is still closing its socket.
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -146,7 +146,7 @@ fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) ->
     (runtime, endpoint)
 }
 
-/// The called end of a server.
+/// A listening test server.
 struct Listening {
     settings: PeerSettings,
     addr: SocketAddr,
@@ -167,7 +167,7 @@ impl Listening {
         Self::serve_with(settings, server, at, &secret)
     }
 
-    /// `secret`: with another one than before, those who were connected are not told that they were forgotten.
+    /// With a different reset `secret` than before, previously connected peers get no valid stateless reset.
     fn serve_with(settings: PeerSettings, server: PeerServer, at: Option<SocketAddr>, secret: &[u8; 32]) -> Self {
         let (runtime, endpoint) = listen(&settings, at, secret);
         let addr = endpoint.local_addr().unwrap();
@@ -198,14 +198,14 @@ impl Listening {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Connections without those that ended before anything was asked over them. On a busy machine a dial is begun anew before its
-    /// handshake is over, and the attempts that another one overtook are closed.
+    /// Counts the connections, excluding those that closed without a request. On a busy machine, dial attempts overlap,
+    /// and the losing ones are closed.
     fn used(&self) -> usize {
         let overtaken = self.overtaken.load(Ordering::Relaxed);
         self.accepted() - overtaken
     }
 
-    /// Ends it without a farewell. The port is free soon after.
+    /// Stops the server without closing its connections. The port is free shortly afterwards.
     fn kill(mut self) -> (PeerSettings, SocketAddr) {
         self.runtime.take().unwrap().shutdown_background();
         (self.settings.clone(), self.addr)
@@ -220,7 +220,7 @@ impl Drop for Listening {
     }
 }
 
-/// Answers with the body, and remembers who asked; `Propose` is never answered, `Transfer` is refused.
+/// Echoes the body and records each caller. Never answers `Propose`, and refuses `Transfer`.
 #[derive(Default)]
 struct Echo {
     calls: Mutex<Vec<(u64, PeerRpc)>>,
@@ -251,7 +251,7 @@ async fn append(from: &Arc<QuicPeers>, to: &Peer, body: &'static str) -> Result<
     from.call(to.clone(), PeerRpc::Append, Bytes::from_static(body.as_bytes()), TTL).await
 }
 
-/// A call that must fail, with why.
+/// Makes a call that must fail, and returns the reason.
 async fn refused(from: &Arc<QuicPeers>, to: &Peer) -> String {
     match append(from, to, "let me in").await {
         Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => reason,

@@ -1,12 +1,12 @@
-//! Giving disk space back: redb reuses the pages of purged entries, but its file never shrinks.
+//! Incremental compaction of the log file. redb reuses the pages of purged entries, but never shrinks its file.
 //!
 //! ```text
-//! raft.redb --entries, some at a time, between two groups of writes--> raft.redb.compact
-//!     last step: the rest, vote and marks, flush --> rename over raft.redb --> the old file is gone
+//! raft.redb --entries, a few at a time, between groups of writes--> raft.redb.compact
+//!     last step: remaining entries, vote and marks, flush --> rename over raft.redb --> the old file is gone
 //! ```
-//! Until the rename every write goes to the old file alone and is acknowledged by it, so a crash at any moment leaves a
-//! whole log: the old one, or after the rename the new one, which holds the same. redb's own `compact` moves everything in
-//! one go, and every write would wait for it.
+//! Until the rename, writes go only to the old file and are acknowledged from it. A crash at any point therefore leaves
+//! a complete log: the old file, or after the rename its identical replacement. redb's own `compact` moves everything
+//! at once and would block all writes.
 
 use optimus_common::disk::Disk;
 use optimus_host::failpoint;
@@ -16,40 +16,40 @@ use super::tables::{self, COMPACTING, FILE, LOG, META};
 use crate::raft::error::StoreError;
 use crate::raft::record::{self, Damage, Kind};
 
-/// A file below this size is left alone.
+/// Smaller files are not compacted.
 pub(crate) const ABOVE: u64 = 32 << 20;
-/// A file this many times larger than its entries is rewritten. redb rounds large values up to twice their size, so
-/// anything near 2 could never be satisfied.
+/// A file is compacted when it is this many times larger than its entries. redb rounds large values up to twice their
+/// size, so a ratio near 2 could never be reached.
 const RATIO: u64 = 3;
-/// Bytes copied in one step; a write waits for one step at most.
+/// Bytes copied per step. A write waits for at most one step.
 const STEP: usize = 512 << 10;
 
-/// When to compact, and the compaction under way.
+/// Decides when to compact, and holds the compaction in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
     running: Option<Running>,
-    /// Whether entries were deleted since it was last asked.
+    /// Whether entries were deleted since the last check.
     consider: bool,
-    /// Not before the file has reached this size: an earlier try ran out of space, or gave little.
+    /// Do not compact until the file reaches this size, because an earlier attempt ran out of space or freed little.
     not_below: u64,
-    /// Most bytes to copy on top of [`STEP`], so that it gains on a log that grows meanwhile.
+    /// Extra bytes to copy on top of [`STEP_BYTES`], so that compaction outpaces a growing log.
     grown: usize,
-    /// Tests compact whatever the size, in steps of this many bytes.
+    /// Set by tests to compact regardless of size, in steps of this many bytes.
     forced: Option<usize>,
 }
 
-/// The new file, so far.
+/// A compaction in progress and its new file.
 #[derive(Debug)]
 struct Running {
     db: Database,
-    /// Entries from `first` up to `next` are copied.
+    /// Entries in `first..next` have been copied.
     first: u64,
     next: u64,
-    /// Entries from here on were truncated after they had been copied.
+    /// Entries from this index on were truncated after they had been copied.
     cut: Option<u64>,
 }
 
-/// What a step led to.
+/// The result of a compaction step.
 pub(crate) enum Stepped {
     /// There is nothing to do.
     Idle,
@@ -63,17 +63,17 @@ impl Compactor {
         Self { consider: true, forced, ..Self::default() }
     }
 
-    /// Purged entries were deleted.
+    /// Records that purged entries were deleted.
     pub(crate) fn deleted(&mut self) {
         self.consider = true;
     }
 
-    /// Entries of `bytes` were written.
+    /// Records that `bytes` of entries were appended.
     pub(crate) fn appended(&mut self, bytes: usize) {
         self.grown = self.grown.saturating_add(bytes.saturating_mul(2));
     }
 
-    /// Entries from `from` on were removed.
+    /// Records that the entries from `from` on were truncated.
     pub(crate) fn truncated(&mut self, from: u64) {
         if let Some(running) = self.running.as_mut().filter(|r| from < r.next) {
             running.next = from;
@@ -81,10 +81,11 @@ impl Compactor {
         }
     }
 
-    /// Begins, or copies some more. `live` is the size of all entries in the file, `purged` the last one that is gone.
+    /// Starts or continues a compaction. `live` is the size of all entries in the file, and `purged` is the last purged
+    /// index.
     ///
     /// # Errors
-    /// What the disk says; only for want of space it was given up, and the old file is as good as before.
+    /// Returns disk errors. A full disk is not an error: the compaction is abandoned and the old file remains valid.
     pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<Stepped, StoreError> {
         if self.running.is_none() && !std::mem::take(&mut self.consider) {
             return Ok(Stepped::Idle);
@@ -95,7 +96,7 @@ impl Compactor {
                 tracing::warn!(file = FILE, "no space left to compact the log, it stays as large as it is");
                 self.not_below = size(disk)?.saturating_mul(5) / 4;
                 self.running = None;
-                // The new file may hold the space someone else needs.
+                // The new file may be using space that is needed elsewhere.
                 tables::remove_if_there(disk, COMPACTING)?;
                 Ok(Stepped::Idle)
             }
@@ -138,7 +139,7 @@ fn size(disk: &dyn Disk) -> Result<u64, StoreError> {
 }
 
 impl Running {
-    /// Copies entries of about `budget` bytes durably. Returns whether the new file now holds all the old one does.
+    /// Durably copies about `budget` bytes of entries. Returns whether the new file is now complete.
     fn copy(&mut self, old: &Database, purged: Option<u64>, budget: usize) -> Result<bool, StoreError> {
         let from = |e: redb::Error| StoreError::redb("read", FILE, e);
         let to = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
@@ -152,7 +153,7 @@ impl Running {
             if let Some(cut) = self.cut {
                 copy.retain_in(cut.., |_, _| false).map_err(|e| to(e.into()))?;
             }
-            // Purged after it had been copied.
+            // Remove entries that were purged after they had been copied.
             if let Some(purged) = purged.filter(|p| *p >= self.first) {
                 copy.retain_in(..=purged, |_, _| false).map_err(|e| to(e.into()))?;
             }

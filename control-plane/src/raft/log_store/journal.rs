@@ -1,21 +1,21 @@
-//! Votes and new entries go here first: one small write into space that was written before, and one flush.
+//! Write-ahead journal for votes and new entries. A commit is one small write into preallocated space, and one flush.
 //!
-//! A durable commit of redb writes nine pages in as many places, often into parts of the file that are new to the file
-//! system. Here a group costs one record in place, and redb takes over what has gathered, in one commit, when the file is full:
+//! A durable redb commit writes nine scattered pages, often into newly allocated parts of the file. In the journal, a
+//! group of writes costs one in-place record. When the journal is full, its contents move to redb in one commit:
 //!
 //! ```text
-//! votes, appends --> record number g, flush --> kept in memory --> answered
-//! truncation, purge, or no room left --> redb: all that has gathered and the group, flush --> the next record is the first
-//! start --> records above redb's number go into redb, flush --> the next record is the first
+//! votes, appends --> record number g, flush --> kept in memory --> acknowledged
+//! truncation, purge or journal full --> redb: journaled writes and the group, flush --> the journal restarts
+//! startup --> records above redb's number go into redb, flush --> the journal restarts
 //!
-//! file:    head (a page: owner, salt) | record g+1 | record g+2 | ... | older records, zeroes
-//! record:  number XOR salt (8 bytes LE) | envelope of kind Journal, its place being those 8 bytes
+//! file:    header (one page: owner, salt) | record g+1 | record g+2 | ... | older records, zeroes
+//! record:  number XOR salt (8 bytes LE) | envelope of kind Journal, with those 8 bytes as its position
 //! ```
-//! Every commit has a number, one above the one before, whether it goes to redb or here. The records from the start on
-//! have consecutive numbers; what follows the last of them is older, torn or empty. Each record is written only when the
-//! one before is flushed, so one that is readable behind one that is not, or that does not follow what redb holds, means
-//! that something acknowledged is lost, and the start is refused. The last record of all can decay unseen here; the
-//! [witness](super::witness) tells. The salt keeps what clients store from looking like a record.
+//! Commits are numbered consecutively, whether they go to redb or to the journal. The records at the start of the file
+//! have consecutive numbers, and anything after them is older, torn or empty. A record is written only after the
+//! previous one is flushed. So a valid record after an invalid one, or one that does not follow redb's last commit,
+//! means that acknowledged data was lost, and startup fails. Corruption of the very last record cannot be detected
+//! here; the [witness](super::witness) detects it. The salt keeps client data from looking like a record.
 
 use optimus_common::disk::{Disk, DiskFile};
 use redb::{Database, ReadableDatabase, ReadableTable};
@@ -26,23 +26,23 @@ use crate::raft::record::{self, Damage, Kind};
 use crate::raft::stored::{GenerationV1, JournalHeadV1, JournalV1, LogIdV1, decode, encode};
 use crate::raft::types::LogId;
 
-/// The file below the data directory.
+/// File name in the data directory.
 pub(crate) const JOURNAL: &str = "raft.journal";
-/// Its name while it is being made.
+/// Temporary name while the file is created.
 const NEW: &str = "raft.journal.tmp";
-/// Its size on a server: room for all small writes between two snapshots (`Tuning::snapshot_every`), so that redb gets only those that
-/// are kept beyond the snapshot.
+/// Journal size on a server. It fits all small writes between two snapshots (`Tuning::snapshot_every`), so redb
+/// receives only the entries retained beyond the snapshot.
 pub(super) const BYTES: u64 = 8 << 20;
-/// Its size in the simulator and in tests, which are to see it full.
+/// Journal size in the simulator and in tests, small enough to fill up.
 pub(super) const BYTES_INLINE: u64 = 64 << 10;
-/// Longest file that is read at start; ours are no longer than [`BYTES`].
+/// Largest file accepted at startup. This version writes at most [`BYTES`].
 const BYTES_MAX: u64 = 64 << 20;
-/// Where the first record begins. A page of its own, which no record's write touches.
+/// Offset of the first record. The header has its own page, which record writes never touch.
 const START: usize = 4096;
-/// The salted number before the envelope.
+/// Length of the salted number that precedes the envelope.
 const NUMBER: usize = 8;
 
-/// The open file.
+/// The open journal file.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: Box<dyn DiskFile>,
@@ -52,8 +52,8 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the file of server `node`, or makes one of `size` bytes. All its space is written now: a flush into new
-    /// blocks costs the file system a commit of its own.
+    /// Opens the journal of server `node`, or creates one of `size` bytes. A new file is written in full, because
+    /// flushing newly allocated blocks costs an extra file system commit.
     pub(super) fn open(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<Self, StoreError> {
         let fail = |e| StoreError::io("prepare", JOURNAL, e);
         if !disk.exists(JOURNAL).map_err(fail)? {
@@ -65,7 +65,7 @@ impl Journal {
         Ok(Self { file, salt, size, at: START as u64 })
     }
 
-    /// The bytes of a record, if there is room for it.
+    /// Encodes a record, or returns `None` if it does not fit.
     pub(super) fn record(&self, number: u64, content: &JournalV1) -> Option<Vec<u8>> {
         let mark = number ^ self.salt;
         let bytes = [mark.to_le_bytes().as_slice(), &encode(Kind::Journal, mark, content)].concat();
@@ -83,13 +83,13 @@ impl Journal {
         self.file.sync_data()
     }
 
-    /// Everything is durable in redb: the next record is the first.
+    /// Rewinds to the first record. Call this once everything is durable in redb.
     pub(super) fn restart(&mut self) {
         self.at = START as u64;
     }
 }
 
-/// Makes the file beside its place and moves it there, so that a head that does not check is damage and nothing else.
+/// Creates the file under a temporary name and renames it, so that an invalid header can only mean corruption.
 fn make(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreError> {
     tables::remove_if_there(disk, NEW)?;
     let made = || {
@@ -111,7 +111,7 @@ fn make(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreErr
     made().map_err(|e| StoreError::io("create", JOURNAL, e))
 }
 
-/// Checks the head and gives the salt.
+/// Verifies the header and returns the salt.
 fn head(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
     let refuse = |d: Damage| StoreError::damaged(JOURNAL, "head", 0, d);
     if !(START as u64..=BYTES_MAX).contains(&size) {
@@ -128,10 +128,10 @@ fn head(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
     Ok(head.salt)
 }
 
-/// Puts what only the journal of server `node` has into redb, durably.
+/// Durably replays into redb the records that exist only in the journal of server `node`.
 ///
 /// # Errors
-/// A record that is lost, or one that checks but does not fit what redb holds.
+/// Fails if a record is lost, or if a valid record is inconsistent with redb's contents.
 pub(super) fn fold(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), StoreError> {
     let fail = |e| StoreError::io("read", JOURNAL, e);
     if !disk.exists(JOURNAL).map_err(fail)? {
@@ -169,7 +169,7 @@ pub(super) fn fold(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), Stor
     write.commit().map_err(|e| StoreError::redb("flush", FILE, e))
 }
 
-/// Number of redb's last commit, and the index its log goes on with; none for an empty log.
+/// Returns the number of redb's last commit and the next log index, which is `None` for an empty log.
 fn held(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
     let from = |e: redb::Error| StoreError::redb("read", FILE, e);
     let read = db.begin_read().map_err(|e| from(e.into()))?;
@@ -181,7 +181,7 @@ fn held(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
     Ok((number, last.max(purged).and_then(|l| l.checked_add(1))))
 }
 
-/// Checks each entry, and that they go on where redb ends: found now, before anything is written.
+/// Verifies each entry, and that the entries continue redb's log, before anything is written.
 fn follows(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Result<(), StoreError> {
     for entry in records.iter().flat_map(|(_, content)| &content.entries) {
         record::open(Kind::Entry, entry.index, &entry.record.0).map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
@@ -198,7 +198,7 @@ fn lost(number: u64, what: String) -> StoreError {
     StoreError::damaged(JOURNAL, "records", number, Damage::Content(what))
 }
 
-/// The records from the start on, each with its number, when redb holds all up to number `held`.
+/// Reads the consecutive records from the start, with their numbers. `held` is the number of redb's last commit.
 fn consecutive(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
     let mut found: Vec<(u64, JournalV1)> = Vec::new();
     let mut at = 0;
@@ -215,7 +215,7 @@ fn consecutive(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1
         return Err(lost(*first - 1, format!("{FILE} ends with commit {held}, and the journal begins with {first}")));
     }
     let newest = found.last().map_or(held, |(last, _)| (*last).max(held));
-    // What lies behind is older, or was never finished.
+    // Anything after these records must be older or unfinished.
     let rest = &bytes[at..];
     let ahead = newest.saturating_add(1)..newest.saturating_add(bytes.len() as u64);
     let stray = envelopes(rest)
@@ -228,25 +228,25 @@ fn consecutive(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1
     }
 }
 
-/// Where envelopes seem to begin. Space never written to is passed over quickly.
+/// Returns the offsets at which an envelope appears to start. All-zero pages are skipped quickly.
 fn envelopes(bytes: &[u8]) -> impl Iterator<Item = usize> {
     const PAGE: usize = 4096;
     let pages = bytes.chunks(PAGE).enumerate().filter(|(_, page)| **page != [0; PAGE][..page.len()]);
     pages.flat_map(move |(n, page)| (n * PAGE..n * PAGE + page.len()).filter(|at| record::begins(&bytes[*at..])))
 }
 
-/// The number a record at the start of `bytes` would have; zero is none.
+/// Returns the number that a record at the start of `bytes` would have. Zero is not a valid number.
 fn number(bytes: &[u8], salt: u64) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.first_chunk()?) ^ salt).filter(|n| *n > 0)
 }
 
-/// Number and length of the record at the start of `bytes`, if there is one whose checksum holds.
+/// Returns the number and length of the record at the start of `bytes`, if its checksum is valid.
 fn intact(bytes: &[u8], salt: u64) -> Option<(u64, usize)> {
     let number = number(bytes, salt)?;
     let length = NUMBER.checked_add(record::length(bytes.get(NUMBER..)?)?)?;
     let envelope = bytes.get(NUMBER..length)?;
     match record::open(Kind::Journal, number ^ salt, envelope) {
-        // An intact one of another format is found and then refused by name.
+        // An intact record in another format counts as present, and is later refused with a specific error.
         Ok(_) | Err(Damage::Format(_)) => Some((number, length)),
         Err(_) => None,
     }

@@ -1,15 +1,15 @@
-//! The durable Raft log and vote on redb, with a [journal] before it.
+//! The durable Raft log and vote, stored in redb behind a write-ahead [journal].
 //!
 //! ```text
-//! RaftCore --save_vote/append--> queue --> writer: one record in the journal, one flush --> answers
-//! RaftCore --truncate/purge----> queue --> writer: redb, with all that only the journal holds, one flush --> answers
-//! replication, apply <--read-- the end of the log in memory, before it redb
+//! RaftCore --save_vote/append--> queue --> writer: one journal record, one flush --> responses
+//! RaftCore --truncate/purge----> queue --> writer: redb, including everything still in the journal, one flush --> responses
+//! replication, apply <--read-- the log's tail from memory, older entries from redb
 //! ```
-//! Guards of ours on top of openraft 0.9.25, each found necessary by simulation:
-//! - **G1**: a server's own committed vote is read back as uncommitted at start, so that it stands for election instead
-//!   of resuming as leader with a commit index it no longer knows.
-//! - **G2**: [`purge`](LogStore::purge) waits for a durable snapshot that covers what is purged; a crash in between would
-//!   leave neither the entries nor the state they led to.
+//! Simulation showed that two guards are needed on top of openraft 0.9.25:
+//! - **G1**: at startup, a server's own committed vote is read back as uncommitted. The server then campaigns again
+//!   instead of resuming as leader with a commit index that it has lost.
+//! - **G2**: [`purge`](LogStore::purge) waits for a durable snapshot that covers the purged entries. Otherwise a crash
+//!   could lose both the entries and the state that they produced.
 
 mod compaction;
 mod journal;
@@ -44,13 +44,13 @@ use super::types::{Entry, LogId, StorageError, Types, Vote};
 
 pub(crate) use self::tables::Offline;
 
-/// Most bytes of entries read for one message to a peer; at least one entry is always read.
+/// Maximum bytes of entries read for one message to a peer. At least one entry is always read.
 const READ_BYTES: usize = 2 << 20;
 
 /// Index up to which snapshots are durable; [`LogStore::purge`] waits on it.
 pub(crate) type SnapshotGate = watch::Receiver<Option<u64>>;
 
-/// What readers see: always what is durable, never what is on its way.
+/// The state that readers see. It includes only durable writes.
 #[derive(Debug, Default)]
 pub(crate) struct View {
     pub vote: Option<Vote>,
@@ -60,22 +60,23 @@ pub(crate) struct View {
 }
 
 pub(crate) struct Shared {
-    /// Taken out at the end, so that redb closes the file cleanly.
+    /// Taken at shutdown, so that redb closes the file cleanly.
     db: RwLock<Option<Database>>,
     view: Mutex<View>,
-    /// Newest commit mark not written yet. It only saves work at the next start, and rides with the next flush.
+    /// The newest commit mark that is not yet written. It only saves work at the next start, so it is piggybacked on
+    /// the next flush.
     committed: Mutex<Option<LogId>>,
     fatal: Fatal,
-    /// How long the flushes take; election timers follow it.
+    /// Flush latency, which scales the election timers.
     flushes: Arc<Latency>,
-    /// Whether an append must directly follow the last entry. Always, except in openraft's suite, whose cases append
-    /// out of order.
+    /// Whether an append must directly follow the last entry. False only in openraft's test suite, which appends out of
+    /// order.
     strict: AtomicBool,
-    /// Operations openraft waits for.
+    /// Number of operations that openraft is waiting for.
     busy: AtomicUsize,
 }
 
-/// Counts one operation as long as it lives.
+/// Counts one operation until it is dropped.
 struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {
@@ -102,8 +103,8 @@ impl Shared {
 
     fn close(&self) {
         let db = self.db.write().unwrap_or_else(PoisonError::into_inner).take();
-        // redb writes its allocator state when it closes, which spares the next start a repair. On a failing disk that
-        // fails too, and the next start repairs.
+        // redb writes its allocator state on close, which saves a repair at the next start. If that fails, the next
+        // start repairs.
         let closed = tables::without_panic(|| match db.map(Database::close) {
             Some(Err(e)) => Err(StoreError::redb("close", tables::FILE, e)),
             _ => Ok(()),
@@ -133,7 +134,7 @@ impl Shared {
             }
             match view.tail.first() {
                 Some(first) if first <= start => return Ok(view.tail.read(start..=end - 1, max_bytes)),
-                // What redb does not hold is in the tail. A bounded read may end before it.
+                // Entries that are not in redb are in the tail. A size-limited read may stop before it.
                 Some(first) if first < end => {
                     let after = if max_bytes == usize::MAX { view.tail.read(first..=end - 1, max_bytes) } else { Vec::new() };
                     (start..=first - 1, after)
@@ -154,7 +155,7 @@ impl Shared {
 pub(crate) struct LogReader(Arc<Shared>);
 
 impl LogReader {
-    /// Entries of `from..=upto` that are still there, in order, about `max_bytes` of them and at least one.
+    /// Reads the unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one.
     pub(crate) fn read(&self, from: u64, upto: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         self.0.read(from..=upto, max_bytes)
     }
@@ -172,11 +173,11 @@ pub(crate) struct LogStore {
     gate: SnapshotGate,
     committed: Option<LogId>,
     node: u64,
-    /// Told of new entries right before they are written.
+    /// Receives new entries just before they are written.
     early: Option<Arc<Early>>,
 }
 
-/// Ends the writer.
+/// Handle for stopping the writer.
 pub(crate) struct WriterHandle {
     queue: mpsc::Sender<Op>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -184,11 +185,11 @@ pub(crate) struct WriterHandle {
 }
 
 impl WriterHandle {
-    /// Lets the writer finish what is queued, close the file and end; waits for it.
+    /// Waits for the writer to drain its queue, close the file and exit.
     pub(crate) async fn stop(mut self) {
         let (done, answer) = oneshot::channel();
         if self.queue.send(Op::Stop(done)).await.is_ok() {
-            // An error means the writer ended on its own, after the fatal signal.
+            // An error means that the writer already exited after the fatal signal.
             let _ = answer.await;
         }
         if let Some(thread) = self.thread.take() {
@@ -204,10 +205,10 @@ impl WriterHandle {
 }
 
 impl LogStore {
-    /// Opens the store of `node`, checks it, and starts its writer.
+    /// Opens and verifies the store of `node`, and starts its writer.
     ///
     /// # Errors
-    /// Damage anywhere in the file, a disk that refuses, or a store that belongs to another server.
+    /// Fails on corruption anywhere in the file, on I/O errors, or if the store belongs to another server.
     pub(crate) async fn open(
         disk: Arc<dyn Disk>,
         node: u64,
@@ -218,7 +219,8 @@ impl LogStore {
         Self::open_with(disk, node, gate, fatal, io, None).await
     }
 
-    /// [`open`](Self::open), compacting after every purge in steps of `forced` bytes, whatever the size: for tests.
+    /// Like [`open`](Self::open). Tests set `forced` to compact after every purge, regardless of size, in steps of that
+    /// many bytes.
     async fn open_with(
         disk: Arc<dyn Disk>,
         node: u64,
@@ -261,25 +263,25 @@ impl LogStore {
         self.shared.strict.store(false, Ordering::Relaxed);
     }
 
-    /// Tells whether openraft waits for this store at the moment.
+    /// Returns a probe for whether openraft is currently waiting for this store.
     pub(crate) fn busy(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || shared.upgrade().is_some_and(|s| s.busy.load(Ordering::Relaxed) > 0)
     }
 
-    /// How long its flushes take.
+    /// Returns the flush latency histogram.
     pub(crate) fn flushes(&self) -> Arc<Latency> {
         self.shared.flushes.clone()
     }
 
-    /// Tells whoever watches what the file held.
+    /// Reports the opened file's contents to the storage observer, if there is one.
     pub(crate) fn tell_opened(&self, snapshot: Option<Mark>) {
         if watched() {
             let (vote, purged) = {
                 let view = self.shared.view();
                 (view.vote, view.purged)
             };
-            // A failure here raises the fatal signal, and the start fails of itself.
+            // A read error raises the fatal signal, which makes startup fail anyway.
             let entries = self.shared.read(.., usize::MAX).unwrap_or_default();
             stored(|| Stored::Opened {
                 vote: vote.map(|v| (v.leader_id.term, v.leader_id.node_id, v.committed)),
@@ -302,7 +304,7 @@ impl LogStore {
         LogReader(self.shared.clone())
     }
 
-    /// Has new entries of this server, when it leads, sent while they are written.
+    /// Makes the leader send new entries to followers while it writes them locally.
     pub(crate) fn send_early(&mut self, early: Arc<Early>) {
         self.early = Some(early);
     }
@@ -332,7 +334,8 @@ impl LogStore {
     }
 }
 
-/// Whether `entries` hold a single command. With more, writers wait for each other and not for a thread to wake up.
+/// Whether `entries` hold exactly one command. With more, writers are waiting for each other, not for a thread to wake
+/// up.
 fn is_lone(entries: &[Entry]) -> bool {
     matches!(entries, [Entry { payload: EntryPayload::Normal(batch), .. }] if batch.0.len() == 1)
 }
@@ -390,7 +393,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.shared.view().vote;
-        // G1. openraft reads the vote once, at start. Resuming as leader without an election would serve reads from a
+        // G1. openraft reads the vote once, at startup. Resuming as leader without an election would serve reads from a
         // commit index that was never made durable.
         if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !planted("no-g1")) {
             own.committed = false;
@@ -399,7 +402,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Not worth a flush of its own, nor a turn of the writer.
+        // The commit mark is not worth its own flush, or even waking the writer.
         if let Some(id) = committed {
             stored(|| Stored::Committed(id.into()));
             *self.shared.committed() = Some(id);
@@ -421,8 +424,8 @@ impl RaftLogStorage<Types> for LogStore {
         if is_lone(&entries) {
             busy_poll::step();
         }
-        // openraft 0.9 waits for the callback before it goes on, so waiting here costs nothing and makes "readable when
-        // append returns" the same moment as "durable".
+        // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
+        // entries become readable and durable at the same moment.
         let marks: Option<Vec<Mark>> = watched().then(|| entries.iter().map(Mark::from).collect());
         let (vote, prev) = {
             let view = self.shared.view();
@@ -430,8 +433,8 @@ impl RaftLogStorage<Types> for LogStore {
         };
         if let (Some(early), Some(vote)) = (self.early.as_ref().filter(|early| early.wanted(vote, prev, &entries)), vote) {
             early.send(vote, prev, self.committed, entries.clone());
-            // The packets leave first: a follower has the longer way to its flush than the writer here, which with few cores
-            // would take the one the follower wakes up on.
+            // Let the packets go out first. A follower has the longer path to its flush, and with few cores the local
+            // writer would occupy the core that the follower needs to wake up on.
             runtime::let_others_run().await;
         }
         match self.perform(|done| Op::Append(entries, done)).await {

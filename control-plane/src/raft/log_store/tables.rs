@@ -1,9 +1,9 @@
-//! The redb file: opening, checking, reading.
+//! Opens, verifies and reads the redb file.
 //!
-//! Two tables: `log` (index to entry) and `meta` (vote, purge mark, committed, owner). Entries are not split into
-//! pieces: redb gives a value of more than a page its own run of pages, rounded up to a power of two, so the waste is
-//! below half, and the log holds some ten thousand entries at most. Splitting at 3.9 KiB would save that at the price of
-//! thirty tree inserts for one batch, on the path every write waits for.
+//! There are two tables: `log` (index to entry) and `meta` (vote, purge mark, commit mark, owner). Entries are not
+//! split into chunks. redb gives a value larger than a page its own run of pages, rounded up to a power of two, so less
+//! than half is wasted, and the log holds at most a few tens of thousands of entries. Splitting at 3.9 KiB would save
+//! that space, but cost thirty tree inserts per batch on the critical path of every write.
 
 use std::ops::RangeInclusive;
 
@@ -19,11 +19,11 @@ use crate::raft::snapshots;
 use crate::raft::stored::{GenerationV1, LogIdV1, OwnerV1, VoteV1, decode, decode_entry, encode};
 use crate::raft::types::{Entry, LogId, Vote};
 
-/// The file below the data directory.
+/// File name in the data directory.
 pub(crate) const FILE: &str = "raft.redb";
-/// Its name while it is being made.
+/// Temporary name while the file is created.
 const NEW: &str = "raft.redb.tmp";
-/// Its successor while it is being compacted.
+/// Name of the replacement file during compaction.
 pub(crate) const COMPACTING: &str = "raft.redb.compact";
 pub(crate) const LOG: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("log");
 pub(crate) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -36,7 +36,7 @@ pub(crate) const GENERATION: &str = "generation";
 /// redb's page cache. Its default of 1 GiB is more than the whole server may use.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// What the file held when it was opened.
+/// The file's state when it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
     pub vote: Option<Vote>,
@@ -51,10 +51,10 @@ pub(crate) struct Opened {
     pub generation: u64,
 }
 
-/// Opens or creates the file and its journal (of `bytes`, with `salt`), takes over what only the journal has, checks every
-/// page and every record, and claims both for `node`.
+/// Opens or creates the file and its journal (of size `bytes`, with `salt`) for `node`. Replays the journal and
+/// verifies every page and record.
 ///
-/// A damaged file gives an error; redb says it may panic on one, so a panic is turned into an error too.
+/// A damaged file gives an error. redb documents that it may panic on one, so panics are converted to errors too.
 pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<(Database, Opened, Journal), StoreError> {
     without_panic(|| {
         if !disk.exists(FILE).map_err(|e| StoreError::io("look for", FILE, e))? {
@@ -74,7 +74,8 @@ pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<
     })
 }
 
-/// Refuses a file that has lost commits which were flushed: redb takes the commit before when a page of the last is damaged.
+/// Refuses a file that has lost flushed commits. redb silently falls back to the previous commit if a page of the last
+/// one is damaged.
 fn witnessed(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
     let known = flushed(disk);
     if generation < known {
@@ -86,23 +87,24 @@ fn witnessed(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The newest commit that is known to have been flushed. Without a witness there is nothing to compare with, and the file was checked.
+/// Returns the newest commit known to have been flushed. Returns 0 without a witness, which leaves only the file's own
+/// checks.
 fn flushed(disk: &dyn Disk) -> u64 {
     Witness::open(disk).and_then(|w| w.newest()).unwrap_or(0)
 }
 
-/// The file while no server runs on it: for restore and recover.
+/// The log file opened while no server is running, for restore and recovery.
 pub(crate) struct Offline {
     db: Database,
     pub opened: Opened,
-    /// The server it belongs to.
+    /// The server that owns the file.
     pub owner: u64,
-    /// Commits that were flushed and are not there any more. A server would refuse the file for them.
+    /// Number of flushed commits that are missing. A server would refuse to start if there are any.
     pub lost: u64,
 }
 
 impl Offline {
-    /// Whether there is a file.
+    /// Whether the file exists.
     pub(crate) fn exists(disk: &dyn Disk) -> Result<bool, StoreError> {
         disk.exists(FILE).map_err(|e| StoreError::io("look for", FILE, e))
     }
@@ -127,7 +129,7 @@ impl Offline {
         without_panic(|| read(&self.db, range, max_bytes))
     }
 
-    /// Makes the file of server `node` whose log was purged up to `at`, in one step.
+    /// Atomically creates the file for server `node`, with a log that is purged up to `at`.
     pub(crate) fn create(disk: &dyn Disk, node: u64, vote: Vote, at: LogId) -> Result<(), StoreError> {
         without_panic(|| {
             build(disk, node, |db| {
@@ -153,8 +155,8 @@ pub(crate) fn database(disk: &dyn Disk, name: &str) -> Result<Database, StoreErr
     builder.create_with_backend(RedbFile::new(file)).map_err(|e| StoreError::redb("open", name, e))
 }
 
-/// Makes the file beside its place and moves it there: a crash in between leaves nothing, where a half-made database
-/// would be refused for ever.
+/// Creates the file under a temporary name and renames it. A crash then leaves no file, whereas a half-created database
+/// would be refused forever.
 fn create(disk: &dyn Disk, node: u64) -> Result<(), StoreError> {
     let names = disk.list().map_err(|e| StoreError::io("list the directory of", FILE, e))?;
     if names.iter().any(|n| snapshots::is_finished(n) || n == JOURNAL) {
@@ -188,7 +190,7 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> Result<(), StoreEr
     removed.map_err(|e| StoreError::io("remove", name, e))
 }
 
-/// Writes into a new file whose it is.
+/// Creates the tables of a new file and records its owner.
 fn claim(db: &Database, node: u64) -> Result<(), StoreError> {
     let fail = |e: redb::Error| StoreError::redb("initialise", NEW, e);
     let write = db.begin_write().map_err(|e| fail(e.into()))?;
@@ -201,16 +203,17 @@ fn claim(db: &Database, node: u64) -> Result<(), StoreError> {
     write.commit().map_err(|e| fail(e.into()))
 }
 
-/// Opens the file, which is there.
+/// Opens the existing file.
 fn existing(disk: &dyn Disk) -> Result<Database, StoreError> {
-    // redb would make an empty database of an empty file, without the vote this server gave.
+    // redb would turn an empty file into an empty database, losing this server's vote.
     if disk.open(FILE).and_then(|f| f.len()).map_err(|e| StoreError::io("measure", FILE, e))? == 0 {
         return Err(StoreError::damaged(FILE, "(pages)", "(all)", Damage::Short(0)));
     }
     database(disk, FILE)
 }
 
-/// The server the file belongs to. One without its tables or its owner has lost them: it was whole when it got its name.
+/// Returns the server that owns the file. Missing tables or a missing owner mean corruption, because the file was
+/// complete when it was renamed into place.
 fn owner_of(db: &Database) -> Result<u64, StoreError> {
     let fail = |e: redb::TableError| match e {
         redb::TableError::Storage(e) => StoreError::redb("read", FILE, e),
@@ -223,7 +226,7 @@ fn owner_of(db: &Database) -> Result<u64, StoreError> {
     read_meta::<OwnerV1>(&meta, Kind::Owner, OWNER)?.map(|owner| owner.node).ok_or_else(missing)
 }
 
-/// Reads the state and visits every entry: damage is found now, not in the middle of an election.
+/// Reads the state and verifies every entry, so that damage is found at startup instead of during an election.
 fn check(db: &Database) -> Result<Opened, StoreError> {
     let read = db.begin_read().map_err(|e| StoreError::redb("read", FILE, e))?;
     let meta = read.open_table(META).map_err(|e| StoreError::redb("read", FILE, e))?;
@@ -265,10 +268,10 @@ fn check(db: &Database) -> Result<Opened, StoreError> {
     Ok(opened)
 }
 
-/// The stored commit mark, if the log still has that entry.
+/// Returns the stored commit mark if the log still has that entry.
 ///
-/// openraft applies up to the mark at start and fails on a missing entry. The mark only saves time, and it may be ahead
-/// of the log when a snapshot was being installed at the moment of a crash; then it is forgotten.
+/// At startup, openraft applies entries up to the mark and fails if one is missing. The mark is only an optimization.
+/// It can be ahead of the log after a crash during a snapshot install, and is then ignored.
 fn believable_commit(log: &impl ReadableTable<u64, &'static [u8]>, opened: &Opened) -> Result<Option<LogId>, StoreError> {
     let Some(committed) = opened.committed else { return Ok(None) };
     if opened.purged.is_some_and(|p| committed.index <= p.index) {

@@ -1,6 +1,6 @@
-//! The end of the log in memory: what was just appended is about to be sent to peers and applied, and need not be
-//! read and decoded again for that. Entries that only the journal holds on disk are always here, for nobody reads them
-//! from there.
+//! In-memory cache of the end of the log. Newly appended entries are about to be replicated and applied, so caching
+//! saves reading and decoding them again. Entries that are on disk only in the journal are always cached, because the
+//! journal is not read at runtime.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 use super::writer::TailChange;
 use crate::raft::types::Entry;
 
-/// Most entries kept, beyond those that only the journal holds (bounded by its size).
+/// Maximum number of cached entries, apart from journal-only entries, which the journal's size bounds.
 const MAX_ENTRIES: usize = 1024;
-/// Most encoded bytes kept beyond those; at least the newest entry stays.
+/// Maximum encoded size of those entries. The newest entry is always kept.
 const MAX_BYTES: usize = 8 << 20;
 
 /// Consecutive durable entries up to the last one, with their encoded size.
@@ -18,12 +18,12 @@ const MAX_BYTES: usize = 8 << 20;
 pub(crate) struct Tail {
     entries: VecDeque<(Entry, usize)>,
     bytes: usize,
-    /// The first entry the database does not hold.
+    /// Index of the first entry that is not in the database.
     pinned: Option<u64>,
 }
 
 impl Tail {
-    /// Keeps every entry from `first` on, however many.
+    /// Keeps every entry from `first` on, regardless of the limits.
     pub(crate) fn pin(&mut self, first: Option<u64>) {
         self.pinned = first;
         self.shrink();
@@ -37,7 +37,7 @@ impl Tail {
         }
     }
 
-    /// Index of the first entry held here.
+    /// Index of the first cached entry.
     pub(crate) fn first(&self) -> Option<u64> {
         self.entries.front().map(|(e, _)| e.log_id.index)
     }
@@ -76,7 +76,7 @@ impl Tail {
         }
     }
 
-    /// The entries of `range` that are held here, about `max_bytes` of them and at least one.
+    /// Reads the cached entries of `range`: about `max_bytes` of them, and at least one.
     pub(crate) fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Vec<Entry> {
         let Some(first) = self.first() else { return Vec::new() };
         let skip = range.start().saturating_sub(first) as usize;

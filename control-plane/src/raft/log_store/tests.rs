@@ -1,3 +1,5 @@
+//! Tests of the log store, and fixtures for its submodules' tests.
+
 #![allow(clippy::unwrap_used)]
 
 mod compaction;
@@ -75,7 +77,7 @@ async fn what_was_acknowledged_survives_the_loss_of_everything_else() {
     }
 }
 
-/// Answers nothing, and notes how much had been written when the last request left.
+/// A transport that never responds, and records how many disk changes preceded the last request.
 #[derive(Debug)]
 struct Leaving {
     disk: MemDisk,
@@ -134,7 +136,7 @@ async fn g1_an_own_committed_vote_is_read_back_as_uncommitted() {
     assert_eq!(open(&disk).await.store.read_vote().await.unwrap(), Some(Vote::new_committed(6, 8)), "another's stays");
 }
 
-/// Guard G2. Without it the entries are gone before the state they led to is durable.
+/// Guard G2. Without it, entries could be purged before the state that they produced is durable.
 #[tokio::test]
 async fn g2_a_purge_waits_for_a_durable_snapshot() {
     let disk = MemDisk::new();
@@ -143,7 +145,7 @@ async fn g2_a_purge_waits_for_a_durable_snapshot() {
     a.gate.send_replace(Some(4));
     {
         let mut purge = std::pin::pin!(a.store.purge(id(1, 5)));
-        // Polled until nothing else can run: still waiting, and nothing was purged.
+        // Even after all other tasks have run, the purge is still waiting and nothing is purged.
         assert!(tokio::time::timeout(Duration::ZERO, &mut purge).await.is_err());
         for _ in 0..100 {
             tokio::task::yield_now().await;
@@ -158,7 +160,7 @@ async fn g2_a_purge_waits_for_a_durable_snapshot() {
     assert!(refused.unwrap_err().to_string().contains("the disk is gone"), "a waiting purge ends with the node");
 }
 
-/// The last line of defence behind guard G3.
+/// The last line of defence after guard G3.
 #[tokio::test]
 async fn a_hole_is_never_written() {
     for bad in [3, 1, 0] {
@@ -221,7 +223,7 @@ async fn truncated_and_purged_entries_are_gone_for_readers_at_once() {
     assert_eq!((seen.len(), seen[0].log_id, seen.last().unwrap().log_id), (490, id(1, 2501), id(2, 2990)));
     assert!(a.store.try_get_log_entries(..2501).await.unwrap().is_empty());
 
-    // The entries are deleted slice by slice, in moments without requests.
+    // Purged entries are deleted in slices while the writer is idle.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let oldest = || {
         let db = a.store.shared.db.read().unwrap();
@@ -363,8 +365,8 @@ async fn a_stored_commit_mark_the_log_does_not_have_is_forgotten() {
     }
 }
 
-/// redb falls back to the commit before when a page of the newest does not check. After a kill, which closes nothing, that
-/// would take back a flushed vote or entry.
+/// redb falls back to the previous commit when a page of the newest fails its checksum. After a kill, which skips the
+/// clean close, that would roll back a flushed vote or entry.
 #[tokio::test]
 async fn decay_never_takes_back_what_was_flushed_before_a_kill() {
     std::panic::set_hook(Box::new(|_| {}));
@@ -393,15 +395,16 @@ async fn decay_never_takes_back_what_was_flushed_before_a_kill() {
     assert!(refused > 50, "only {refused} refused");
 }
 
-/// Decay anywhere in the file gives the same content (the byte was unused) or an error, never a panic or other content.
+/// Corruption anywhere in the file gives an error or, if the byte was unused, the same content. It never causes a panic
+/// or different content.
 #[tokio::test]
 async fn a_changed_byte_anywhere_is_refused_or_harmless() {
-    std::panic::set_hook(Box::new(|_| {})); // a caught panic of the engine need not fill the output
+    std::panic::set_hook(Box::new(|_| {})); // keep caught redb panics out of the output
     let disk = filled().await;
     let expected = all(&mut open(&disk.fork()).await.store).await;
     let length = disk.open(tables::FILE).unwrap().len().unwrap();
     let (mut refused, mut harmless) = (0, 0);
-    // Every byte of the header, then a walk over the rest with a step that is prime to the page size.
+    // Every byte of the header, then the rest with a step that is coprime to the page size.
     for at in (0..512).chain((512..length).step_by(997)) {
         let copy = disk.fork();
         copy.corrupt(tables::FILE, at, 0x55).unwrap();

@@ -1,11 +1,13 @@
-//! A small file beside the log that remembers how far the log was flushed.
+//! The witness: a small file that records the last flushed commit, to detect silent rollback of the log.
 //!
-//! redb keeps the root of its newest commit and of the one before. When a page of the newest does not check, it takes the
-//! one before, which is right after a torn write and wrong after decay: then the last vote or entries, acknowledged
-//! long ago, are gone without a word, and this server may vote twice in a term or lead without a committed entry. The file
-//! alone cannot tell the two apart. So every commit carries a number, and after its flush the number is written here too,
-//! without a flush of its own: a log that is behind this file has lost what it had flushed. The file may itself be behind
-//! after a power cut, or by one after a kill, or be lost; then it says nothing, and nothing is refused.
+//! redb keeps the roots of its last two commits, and falls back to the older one if a page of the newest fails its
+//! checksum. That is right after a torn write but wrong after bit rot: acknowledged votes or entries would silently
+//! vanish, and this server could vote twice in a term or lead without a committed entry. The log file alone cannot
+//! distinguish the two cases.
+//!
+//! Every commit therefore has a number, which is written here after the commit's flush, without a flush of its own. A
+//! log that is behind the witness has lost flushed data. The witness itself may lag after a power cut, lag by one after
+//! a kill, or be lost. It then proves nothing, and nothing is refused.
 
 use std::io;
 
@@ -14,19 +16,19 @@ use optimus_common::disk::{Disk, DiskFile};
 use crate::raft::record::Kind;
 use crate::raft::stored::{GenerationV1, decode, encode};
 
-/// The file below the data directory.
+/// File name in the data directory.
 const FILE: &str = "raft.witness";
-/// Two places take turns, so that a torn write leaves the one before.
+/// Size of a slot. Two slots alternate, so that a torn write leaves the previous number intact.
 const PLACE: u64 = 64;
 
-/// The open file.
+/// The open witness file.
 #[derive(Debug)]
 pub(super) struct Witness {
     file: Box<dyn DiskFile>,
 }
 
 impl Witness {
-    /// Opens or makes the file; all the space it will ever need is taken now.
+    /// Opens or creates the file, allocating all the space that it will ever need.
     pub(super) fn open(disk: &dyn Disk) -> io::Result<Self> {
         let file = disk.open(FILE)?;
         if file.len()? < 2 * PLACE {
@@ -35,7 +37,7 @@ impl Witness {
         Ok(Self { file })
     }
 
-    /// The highest number it knows of; 0 when it knows of none.
+    /// Returns the highest recorded commit number, or 0 if there is none.
     pub(super) fn newest(&self) -> io::Result<u64> {
         let mut bytes = [0; 2 * PLACE as usize];
         self.file.read_at(0, &mut bytes)?;
@@ -46,7 +48,7 @@ impl Witness {
         Ok(bytes.chunks(PLACE as usize).filter_map(number).max().unwrap_or(0))
     }
 
-    /// Remembers that the commit of this number was flushed.
+    /// Records that commit `number` was flushed.
     pub(super) fn note(&self, number: u64) -> io::Result<()> {
         let mut place = [0; PLACE as usize];
         let record = encode(Kind::Generation, 0, &GenerationV1 { number });

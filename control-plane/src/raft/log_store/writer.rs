@@ -1,10 +1,12 @@
-//! The one writer of the Raft file.
+//! The single writer of the Raft log.
 //!
-//! Votes, appends, truncations and purges go through one bounded queue and are never reordered: losing that order
-//! loses committed data. The writer takes everything that waits, puts it into one record of the [journal](super::journal)
-//! or into one transaction of redb, with one flush, and only then answers. A transaction always holds all that the journal
-//! had before it, so that redb is a state the journal's records follow, or has them all. After any failure it answers nothing but the failure, and raises the fatal signal: a failed flush must
-//! not be retried, because the kernel may have dropped the pages and report success the second time.
+//! Votes, appends, truncations and purges go through one bounded queue and are never reordered, because reordering
+//! would lose committed data. The writer takes all waiting operations, writes them as one [journal](super::journal)
+//! record or one redb transaction, flushes once and only then responds. A transaction always includes everything
+//! journaled before it, so redb either contains the journal's records or is the state that they continue from.
+//!
+//! After any failure, the writer raises the fatal signal and fails all operations. A failed flush must not be retried,
+//! because the kernel may have dropped the pages and report success the second time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -27,16 +29,16 @@ use crate::raft::runtime;
 use crate::raft::stored::{EntryV1, GenerationV1, JournalEntryV1, JournalV1, LogIdV1, VoteV1, encode};
 use crate::raft::types::{Blob, Entry, LogId, Vote};
 
-/// Operations waiting for the writer; beyond it callers wait.
+/// Capacity of the writer's queue. Callers wait when it is full.
 pub(crate) const QUEUE: usize = 1024;
-/// Most operations in one transaction.
+/// Maximum number of operations in one transaction.
 const GROUP: usize = 256;
-/// Purged entries deleted by one transaction, so that a purge of thousands never delays an append by much.
+/// Number of purged entries deleted per transaction, so that a large purge never delays an append by much.
 const PURGE_SLICE: u64 = 512;
 
 pub(crate) type Done = oneshot::Sender<Result<(), StoreError>>;
 
-/// One operation.
+/// An operation for the writer.
 #[derive(Debug)]
 pub(crate) enum Op {
     Vote(Vote, Done),
@@ -63,15 +65,15 @@ pub(crate) struct Writer {
     live: u64,
     /// Number of the last commit.
     generation: u64,
-    /// Unset when it cannot be written: it is evidence, and nothing stands on it.
+    /// Unset if the witness cannot be written. It only detects damage, so the log works without it.
     witness: Option<Witness>,
     journal: Journal,
-    /// What only the journal holds. Bounded by its size.
+    /// Writes that are only in the journal so far. The journal's size bounds them.
     gathered: JournalV1,
     compactor: Compactor,
-    /// When the disk work of this group began; set by a simulated disk, whose delay comes before it.
+    /// Start time of this group's disk work. Set with a simulated disk, whose delay precedes the work.
     began: Option<Now>,
-    /// Whether threads of our own may be started.
+    /// Whether the writer may spawn threads.
     threads: bool,
     closing: Option<std::thread::JoinHandle<()>>,
 }
@@ -143,15 +145,14 @@ impl Writer {
             if self.process(&mut group) {
                 break;
             }
-            // As with a thread of its own, an answer arrives before what is done next.
+            // Deliver the responses before the next step, as a separate thread would.
             tokio::task::yield_now().await;
             self.compact();
         }
         self.shared.close();
     }
 
-    /// Work for a moment without requests: deletes a slice of purged entries, or compacts a little. Returns whether it
-    /// did anything.
+    /// Does idle work: deletes a slice of purged entries or runs a compaction step. Returns whether there was any.
     fn tidy(&mut self) -> bool {
         if self.stale_from.is_none() || self.shared.fatal.get().is_some() {
             return self.compact();
@@ -161,9 +162,9 @@ impl Writer {
         true
     }
 
-    /// A step of a compaction, if there is anything to compact. Returns whether there was.
+    /// Runs one compaction step if needed. Returns whether it did.
     fn compact(&mut self) -> bool {
-        // What waits to be deleted goes first: it need not be copied.
+        // Delete purged entries first, so that they need not be copied.
         if self.stale_from.is_some() || self.shared.fatal.get().is_some() || !self.shared.strict.load(Ordering::Relaxed) {
             return false;
         }
@@ -191,8 +192,8 @@ impl Writer {
         })
     }
 
-    /// Closes the file that was replaced. redb tidies it up although it has no name any more, and the file system frees
-    /// its blocks; with a large file no write should wait for that.
+    /// Closes the replaced file in the background. redb cleans it up even though it is unlinked, and the file system
+    /// frees its blocks. With a large file, writes should not wait for that.
     fn let_go(&mut self, old: Option<Database>) -> Result<(), StoreError> {
         self.join_closing();
         if !self.threads {
@@ -210,7 +211,7 @@ impl Writer {
         }
     }
 
-    /// Performs a group with one flush and answers it. Returns whether to stop.
+    /// Commits a group with one flush and sends the responses. Returns whether to stop.
     fn process(&mut self, group: &mut Vec<Op>) -> bool {
         let stop = group.iter().any(|op| matches!(op, Op::Stop(_)));
         let before = self.generation;
@@ -225,7 +226,7 @@ impl Writer {
             self.shared.fatal.raise(chain(e));
         }
         for done in group.drain(..).map(Op::done) {
-            // A caller that went away does not need the answer.
+            // The caller may have gone away.
             let _ = done.send(result.clone());
         }
         if self.generation > before {
@@ -234,7 +235,8 @@ impl Writer {
         stop
     }
 
-    /// Notes beside the log how far it is flushed. Nobody waits for that: it is written after the answers.
+    /// Records the last flushed commit in the witness. This runs after the responses are sent, so no caller waits for
+    /// it.
     fn testify(&mut self) {
         if let Some(Err(e)) = self.witness.as_ref().map(|w| w.note(self.generation)) {
             tracing::warn!(error = %e, "failed to write the witness of the raft log; going on without");
@@ -244,9 +246,9 @@ impl Writer {
 
     fn commit(&mut self, group: &[Op]) -> Result<(), StoreError> {
         if group.is_empty() {
-            return self.transact(group); // deletes what was purged
+            return self.transact(group); // deletes purged entries
         }
-        // At the end all goes to redb: an older version of optimus knows of no journal.
+        // At shutdown everything moves to redb, because older versions of Optimus do not read the journal.
         let nothing = self.gathered == JournalV1::default() && self.shared.committed().is_none();
         if nothing && matches!(group, [Op::Stop(_)]) {
             return Ok(());
@@ -257,7 +259,7 @@ impl Writer {
         }
     }
 
-    /// The journal's record of a group, if it is a matter for the journal and has room there.
+    /// Encodes a group as a journal record. Returns `None` if the group needs a transaction or does not fit.
     fn record(&self, group: &[Op]) -> Result<Option<(Vec<u8>, Step)>, StoreError> {
         let mut step = Step::new(&self.shared, self.live);
         step.committed = *self.shared.committed();
@@ -278,7 +280,7 @@ impl Writer {
                     }
                     step.tail.push(TailChange::Append(kept));
                 }
-                // An append that does not follow is refused, or what a test asks for.
+                // A non-contiguous append is either an error or comes from a test.
                 Op::Append(..) | Op::Truncate(..) | Op::Purge(..) | Op::Stop(_) => return Ok(None),
             }
         }
@@ -310,9 +312,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes all that was gathered and a group durable in redb.
+    /// Makes all journaled writes and `group` durable in redb.
     fn transact(&mut self, group: &[Op]) -> Result<(), StoreError> {
-        // What is purged before redb has it never comes there.
+        // Entries that are purged before they reach redb are never written to it.
         if let [Op::Purge(upto, _), ..] = group {
             self.gathered.entries.retain(|entry| entry.index > upto.index);
         }
@@ -332,7 +334,7 @@ impl Writer {
         if self.stale_from.is_some() && step.stale_from.is_none() || step.purged != shared.view().purged {
             self.compactor.deleted();
         }
-        // In this order: what was gathered was in the file before the group.
+        // Order matters: the journaled entries precede the group in the file.
         let bytes = self.gathered.entries.iter().map(|e| e.record.0.len()).sum();
         self.compactor.appended(bytes);
         for change in &step.tail {
@@ -348,7 +350,7 @@ impl Writer {
         Ok(())
     }
 
-    /// A group is durable: readers may see it.
+    /// Publishes a durable group to readers.
     fn done(&mut self, step: Step) {
         self.generation += 1;
         self.stale_from = step.stale_from;
@@ -413,7 +415,7 @@ impl Writer {
     }
 }
 
-/// Failpoints before a flush, which are to look like one that failed.
+/// Failpoints that simulate a failed flush.
 fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
     for (here, point) in [(true, "log.before_sync"), (votes, "vote.before_sync"), (purges, "purge.before_sync")] {
         if here {
@@ -431,13 +433,13 @@ fn after_flush(votes: bool, purges: bool) {
     }
 }
 
-/// Whether `entries` go on, without a hole, where the log will end.
+/// Whether `entries` continue the log without a gap.
 fn follows(entries: &[Entry], step: &Step) -> bool {
     let mut last = step.last.map(|l| l.index);
     entries.iter().all(|e| last.replace(e.log_id.index).is_none_or(|l| l.checked_add(1) == Some(e.log_id.index)))
 }
 
-/// What a group changes, taken over only once it is durable.
+/// The changes that a group makes. They take effect only once the group is durable.
 struct Step {
     vote: Option<Vote>,
     purged: Option<LogId>,
@@ -446,7 +448,7 @@ struct Step {
     live: u64,
     tail: Vec<TailChange>,
     committed: Option<LogId>,
-    /// What it puts into the journal.
+    /// The group's journal record.
     gathered: JournalV1,
     strict: bool,
 }
@@ -471,7 +473,8 @@ fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], step: &mut
     let mut kept = Vec::with_capacity(entries.len());
     for entry in entries {
         let index = entry.log_id.index;
-        // The last line of defence behind guard G3: a hole on disk is found only at the next start, when it is too late.
+        // The last line of defence after guard G3: a gap on disk would be found only at the next start, when it is too
+        // late.
         if let Some(last) = step.last
             && index != last.index + 1
             && step.strict
@@ -509,7 +512,7 @@ fn truncate(log: &mut Table<'_, u64, &'static [u8]>, from: u64, step: &mut Step)
     Ok(())
 }
 
-/// Takes a deleted value off the account; `false` says to delete it.
+/// Subtracts a deleted value from `live`. Returns `false`, so that `retain_in` deletes it.
 fn forget(live: &mut u64, value: &[u8]) -> bool {
     *live = live.saturating_sub(value.len() as u64);
     false

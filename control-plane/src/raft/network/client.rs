@@ -1,4 +1,4 @@
-//! openraft's calls to one peer, through the transport.
+//! Implements openraft's network traits on top of the transport.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,23 +19,23 @@ use super::super::types::{AppendRequest, LogId, Types, Vote};
 use super::wire::{Reply, Request};
 use super::{Early, Pace, Peer, PeerError, PeerRpc, PeerTransport, check_append};
 
-/// Pause before a peer that could not be reached is tried again. Short: it is also how long a peer that is back, or whose
-/// message was lost, waits for its next heartbeat.
+/// Pause before retrying an unreachable peer. It is short because it also delays the next heartbeat to a peer that has
+/// returned or lost a message.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
 type CallError = RPCError<u64, BasicNode, RaftError<u64>>;
 
-/// Makes a client for each peer.
+/// Creates a client for each peer.
 pub(crate) struct PeerNetwork {
     pub transport: Arc<dyn PeerTransport>,
-    /// Longest time without progress in sending a snapshot.
+    /// Timeout for a snapshot transfer that makes no progress.
     pub snapshot_ttl: Duration,
-    /// Says how long an append or a vote may take.
+    /// Provides the timeout for appends and votes.
     pub clock: Arc<Clock>,
     pub contacts: Contacts,
-    /// Entries that are on their way before openraft sends them.
+    /// Entries that were sent ahead of openraft's own request.
     pub early: Arc<Early>,
-    /// Shared by all peers: how fast snapshots leave this server.
+    /// The rate limit for outgoing snapshots, shared by all peers.
     pub pace: Arc<Pace>,
     pub io: IoMode,
     pub fatal: Signal,
@@ -43,10 +43,10 @@ pub(crate) struct PeerNetwork {
 
 type Instant = <Runtime as AsyncRuntime>::Instant;
 
-/// A peer that has answered within this time is not told of for a call that failed: networks lose some.
+/// A failed call is not logged if the peer responded within this time, because networks lose some packets.
 const MISSED_AFTER: Duration = Duration::from_secs(1);
 
-/// When each peer last answered this server. The log tells once that one is missed, and once that it is back.
+/// Tracks when each peer last responded. Logs once when a peer becomes unreachable and once when it returns.
 #[derive(Clone, Default)]
 pub(crate) struct Contacts(Arc<Mutex<BTreeMap<u64, Contact>>>);
 
@@ -76,7 +76,7 @@ impl Contacts {
         tracing::warn!(peer = peer.id, address = %peer.addr, %error, "a server does not answer");
     }
 
-    /// Milliseconds since each peer answered.
+    /// Milliseconds since each peer last responded.
     pub(crate) fn ages_ms(&self) -> BTreeMap<u64, u64> {
         let now = Instant::now();
         let contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -96,6 +96,7 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
     }
 }
 
+/// openraft's client for one peer.
 pub(crate) struct PeerClient {
     transport: Arc<dyn PeerTransport>,
     pub(super) peer: Peer,
@@ -106,16 +107,16 @@ pub(crate) struct PeerClient {
     clock: Arc<Clock>,
     contacts: Contacts,
     early: Arc<Early>,
-    /// Whether it has sent entries.
+    /// Whether this client has sent entries.
     sends_entries: bool,
-    /// The newest commit it has spoken of.
+    /// The newest commit index that this client has sent.
     told: Option<LogId>,
 }
 
 impl PeerClient {
     pub(super) async fn call(&self, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> Result<bytes::Bytes, PeerError> {
         let call = self.transport.call(self.peer.clone(), kind, body, ttl);
-        // The transport is told the limit, but a call that ignores it must not hold up replication.
+        // Enforce the timeout here too, so that a transport that ignores it cannot delay replication.
         let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
         match &answer {
             Ok(_) => self.contacts.heard(&self.peer),
@@ -125,7 +126,7 @@ impl PeerClient {
     }
 }
 
-/// Every failure is "unreachable" to openraft: it then pauses instead of retrying at once.
+/// Maps every failure to "unreachable", so that openraft backs off instead of retrying immediately.
 fn unreachable(e: PeerError) -> CallError {
     RPCError::Unreachable(Unreachable::new(&e))
 }
@@ -137,7 +138,7 @@ impl RaftNetwork<Types> for PeerClient {
             tracing::warn!(peer = self.peer.id, %refusal, "a stale replication stream was stopped");
             return Err(unreachable(PeerError::Refused(refusal.to_string())));
         }
-        // Not so heartbeats, and what a read asks by a client of its own: they must not wait.
+        // Only a commit notification may wait. Heartbeats and read confirmations, which use their own client, must not.
         let notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.told;
         self.sends_entries |= !rpc.entries.is_empty();
         self.told = self.told.max(rpc.leader_commit);
@@ -162,7 +163,7 @@ impl RaftNetwork<Types> for PeerClient {
         let asked = Instant::now();
         let answer = self.call(PeerRpc::Vote, body, self.clock.call_ttl()).await;
         let answer = answer.and_then(|b| Reply::decode_vote(&b)).map_err(unreachable)?;
-        // Before openraft hears of it, which may make this server the leader.
+        // Record this before openraft sees the response, which may make this server the leader.
         self.early.voted(&self.peer, asked, &rpc, &answer);
         Ok(answer)
     }
@@ -208,7 +209,7 @@ mod tests {
         }
     }
 
-    /// Guard G3 at the sender: what would tear a hole into the peer's log is never sent.
+    /// Guard G3 at the sender: a request that would leave a gap in the peer's log is never sent.
     #[tokio::test]
     async fn g3_an_append_with_a_hole_is_not_sent() {
         let transport = Arc::new(Counting::default());

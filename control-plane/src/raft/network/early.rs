@@ -1,23 +1,23 @@
-//! New entries leave for the followers while the leader is still writing them (Raft dissertation, 10.2.1).
+//! Sends new entries to followers while the leader is still writing them (Raft dissertation, 10.2.1).
 //!
-//! openraft 0.9 writes first and sends then, so that a commit costs two flushes one after the other. Here the log store
-//! hands new entries over right before it writes them; when openraft gets to sending the same request, it finds the
-//! answer on its way:
+//! openraft 0.9 writes first and then sends, so a commit costs two sequential flushes. Here the log store passes new
+//! entries to the pipeline just before writing them. When openraft later makes the same request, the response is
+//! already on its way:
 //!
 //! ```text
-//! log_store.append --> writer: flush ------------------------------> openraft: append_entries --> PeerClient
-//!          +--------> Early::send: the same request --> follower: flush --> answer <-- taken ---------+
+//! log_store.append --> writer: flush ---------------------------------------> openraft: append_entries --> PeerClient
+//!          +--------> AppendPipeline::send: same request --> follower: flush --> response <-- reused ---------+
 //! ```
-//! What is sent is exactly what openraft sends a moment later: the entries of a leader whose vote is committed and stored,
-//! right behind what the follower has confirmed. Whether the leader counts itself is openraft's matter and still waits for
-//! its own flush. An answer that is not a plain success is thrown away, and openraft sends as ever.
+//! The pipeline sends exactly what openraft would send a moment later: entries of a leader whose vote is committed and
+//! stored, directly after what the follower has confirmed. The leader still counts itself only after its own flush, as
+//! openraft decides. Any response other than a plain success is discarded, and openraft sends the request normally.
 //!
-//! A new leader knows of no follower what it holds. openraft 0.9 searches for that, in steps of up to 256 entries sent again
-//! and one round trip each, and nothing is committed before it has found the end. But whoever gives its vote says where its
-//! log ends ([`Early::voted`]), and what it holds by its own word is answered for it here, without asking.
+//! A new leader does not know what its followers hold. openraft 0.9 searches for the match point, resending up to 256
+//! entries per round trip, and commits nothing until it is found. But a granted vote says where the voter's log ends
+//! ([`AppendPipeline::on_vote_response`]), so requests for entries that the voter holds are answered locally.
 //!
-//! After each commit openraft tells every follower of it in a request without entries. Under load the next entries are
-//! about to say the same, so such a request waits a moment for them and is answered by their answer.
+//! After each commit, openraft notifies every follower with an empty append. Under load the next entries carry the same
+//! information, so the notification waits briefly for them and shares their response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,33 +35,35 @@ use super::super::types::{AppendRequest, Entry, LogId, Vote};
 use super::wire::{Reply, Request};
 use super::{Peer, PeerError, PeerRpc, PeerTransport, check_append};
 
-/// An answer to a request sent longer ago is not used: openraft counts the follower's confirmation from when it asks.
+/// The response to an older request is not reused, because openraft dates the follower's confirmation from its own
+/// request.
 const FRESH: Duration = Duration::from_millis(50);
 
-/// Longest time a request without entries waits for some. Clients of a follower wait as much longer for the end of their
-/// write when there is no other.
+/// How long an empty append waits for entries to piggyback on. Without other writes, this adds to the write latency of
+/// a follower's clients.
 const RIDE: Duration = Duration::from_millis(1);
 
 type Instant = <Runtime as AsyncRuntime>::Instant;
 
-/// What is known of one follower, and what is on its way to it.
+/// One follower's confirmed position and its request in flight.
 struct Lane {
     peer: Peer,
-    /// The vote of the leader this server was when the follower answered last.
+    /// This server's leader vote when the follower last responded.
     vote: Vote,
-    /// The entry the follower has confirmed.
+    /// The last entry that the follower has confirmed.
     matching: Option<LogId>,
-    /// When it was asked for its vote, if its answer told what it holds.
+    /// When the follower's vote was requested, if its response revealed its log position.
     voted: Option<Instant>,
     flying: Option<Flying>,
-    /// Something has been sent.
+    /// Notified when a request is sent.
     sent: Arc<Notify>,
 }
 
 impl Lane {
-    /// The answer to a request whose entries, up to `last`, the follower holds by its own word, or the first of them.
+    /// Answers a request locally if the follower's vote showed that it holds the entries up to `last`, or a prefix of
+    /// them.
     fn told(&self, request: &AppendRequest, last: LogId, lately: Duration) -> Option<AppendEntriesResponse<u64>> {
-        // openraft takes the answer for a sign of life of this moment.
+        // openraft treats the response as a current sign of life, so the vote must be recent.
         let fresh = self.voted.is_some_and(|asked| Instant::now() - asked <= lately);
         let held = self.matching.filter(|_| fresh && self.vote == request.vote)?;
         if last.index <= held.index {
@@ -79,11 +81,11 @@ struct Flying {
     prev: Option<LogId>,
     last: LogId,
     commit: Option<LogId>,
-    /// Whether the follower has taken all of it.
+    /// Resolves to whether the follower accepted all the entries.
     taken: Shared<oneshot::Receiver<bool>>,
 }
 
-/// Shared by the log store and the clients of all peers. Holds one request a follower at most.
+/// Shared by the log store and all peer clients. Holds at most one request per follower.
 pub(crate) struct Early {
     id: u64,
     transport: Arc<dyn PeerTransport>,
@@ -100,19 +102,20 @@ impl Early {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether `entries` are new ones of this server, which leads by the stored `vote`, and some follower waits for them.
+    /// Whether `entries` were created by this server as leader under the stored `vote`, and some follower is ready for
+    /// them.
     pub(crate) fn wanted(&self, vote: Option<Vote>, prev: Option<LogId>, entries: &[Entry]) -> bool {
         let Some(vote) = vote.filter(|v| v.committed && v.leader_id.node_id == self.id) else { return false };
         let own = |e: &Entry| e.log_id.leader_id.term == vote.leader_id.term && e.log_id.leader_id.node_id == self.id;
         !entries.is_empty() && entries.iter().all(own) && self.lanes().values().any(|lane| lane.vote == vote && lane.matching == prev)
     }
 
-    /// Sends `entries`, which follow `prev`, to every follower that has confirmed `prev` to the leader by `vote`.
+    /// Sends `entries`, which follow `prev`, to every follower that has confirmed `prev` under `vote`.
     pub(crate) fn send(&self, vote: Vote, prev: Option<LogId>, commit: Option<LogId>, entries: Vec<Entry>) {
         let Some(last) = entries.last().map(|e| e.log_id) else { return };
         let request = AppendRequest { vote, prev_log_id: prev, leader_commit: commit, entries };
         if check_append(&request).is_err() {
-            return; // openraft will be told
+            return; // openraft's own attempt will get the error
         }
         let ttl = self.clock.call_ttl();
         for lane in self.lanes().values_mut().filter(|lane| lane.vote == vote && lane.matching == prev) {
@@ -124,14 +127,15 @@ impl Early {
             Runtime::spawn(async move {
                 let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
                 let answer = answer.and_then(|body| Reply::decode_append(&body));
-                // Nobody waits any more when openraft has turned to something else.
+                // The receiver is gone if openraft has moved on.
                 let _ = told.send(matches!(answer, Ok(AppendEntriesResponse::Success)));
             });
         }
     }
 
-    /// The answer to `request` if it was sent already and accepted, or if the follower has said that it holds its entries;
-    /// otherwise it is to be sent. A `notice` of a commit, without entries, waits for some that are sent in a moment.
+    /// Returns the response to `request` if it was already sent and accepted, or if the follower's vote showed that it
+    /// holds the entries. `None` means that the caller must send it. A commit `notice` without entries first waits
+    /// briefly for entries to piggyback on.
     pub(crate) async fn answer(&self, peer: u64, request: &AppendRequest, notice: bool) -> Option<AppendEntriesResponse<u64>> {
         let flying = match request.entries.last() {
             None if notice => self.ride(peer, request).await?,
@@ -154,7 +158,7 @@ impl Early {
         matches!(flying.taken.await, Ok(true)).then_some(AppendEntriesResponse::Success)
     }
 
-    /// Waits for entries that are sent after this request without entries was made, and say more than it.
+    /// Waits for entries that are sent after this empty request and that carry at least its commit index.
     async fn ride(&self, peer: u64, request: &AppendRequest) -> Option<Flying> {
         let confirmed = |lane: &&Lane| lane.vote == request.vote && lane.matching == request.prev_log_id;
         let sent = self.lanes().get(&peer).filter(confirmed)?.sent.clone();
@@ -164,11 +168,12 @@ impl Early {
         says.then_some(flying)
     }
 
-    /// Notes what `peer` holds by its own word: its `answer` to a `request` for its vote, made at `asked`.
+    /// Records the log position that `peer` reported in its `answer` to a vote `request` sent at `sent_at`.
     ///
-    /// Its log ends with an entry of the leader that made the candidate's last one, and no later. The entries of one leader
-    /// follow each other, so the candidate holds that entry too, and with it both hold the same up to there. Nobody else
-    /// changes that log while the vote stands: an append by an earlier vote is refused, and after a later one ours are.
+    /// This applies if the voter's log ends with an entry from the same leader as the candidate's last entry, at no
+    /// higher index. One leader's entries are contiguous, so the candidate holds that entry too, and both logs match up
+    /// to it. The voter's log cannot change while the vote stands: appends under an earlier vote are refused, and after
+    /// a later vote this server's appends are.
     pub(crate) fn voted(&self, peer: &Peer, asked: Instant, request: &VoteRequest<u64>, answer: &VoteResponse<u64>) {
         let (Some(last), Some(held)) = (request.last_log_id, answer.last_log_id) else { return };
         let given = answer.vote_granted && answer.vote == request.vote;
@@ -179,7 +184,7 @@ impl Early {
         let new = || Lane { peer: peer.clone(), vote, matching: None, voted: None, flying: None, sent: Arc::default() };
         let mut lanes = self.lanes();
         let lane = lanes.entry(peer.id).or_insert_with(new);
-        // An answer that comes late: more is known already.
+        // Ignore a late response if more is already known.
         if lane.vote > vote || (lane.vote == vote && lane.matching >= Some(held)) {
             return;
         }
@@ -187,7 +192,7 @@ impl Early {
         lane.peer.clone_from(peer);
     }
 
-    /// Notes what `peer` has confirmed to the leader by `vote`.
+    /// Records the position that `peer` has confirmed under the request's vote.
     pub(crate) fn confirmed(&self, peer: &Peer, request: (Vote, Option<LogId>), answer: &AppendEntriesResponse<u64>) {
         let mut lanes = self.lanes();
         let (vote, matching) = request;
@@ -204,9 +209,9 @@ impl Early {
                 let new = Lane { peer: peer.clone(), vote, matching, voted: None, flying: None, sent: Arc::default() };
                 lanes.insert(peer.id, new);
             }
-            // Our own word, see `Lane::told`.
+            // This response was generated locally; see `FollowerState::local_response`.
             (_, AppendEntriesResponse::PartialSuccess(_)) => {}
-            // What it holds is to be found out.
+            // The follower's position is now unknown.
             (_, _) => _ = lanes.remove(&peer.id),
         }
     }
@@ -223,7 +228,7 @@ mod tests {
     use super::*;
     use crate::raft::Tuning;
 
-    /// Takes every append, and counts them.
+    /// Accepts and counts every append.
     #[derive(Debug, Default)]
     struct Follower(AtomicUsize);
 
@@ -234,7 +239,7 @@ mod tests {
         }
     }
 
-    /// An entry of server 2, which led term 3 and made all up to 20, or of this one, which leads term 4.
+    /// Entries up to 20 come from server 2 in term 3. Later ones come from this server in term 4.
     fn id(index: u64) -> LogId {
         let (term, leader) = if index <= 20 { (3, 2) } else { (4, 1) };
         LogId::new(CommittedLeaderId::new(term, leader), index)
@@ -249,7 +254,7 @@ mod tests {
         AppendRequest { vote, prev_log_id: Some(id(from - 1)), entries: entries(from, upto), leader_commit: None }
     }
 
-    /// What server 1 knows of server 3 after its answer to a request for its vote.
+    /// Server 1's pipeline after server 3 has responded to its vote request.
     fn after_a_vote(granted: bool, held: LogId) -> (Early, Arc<Follower>) {
         let transport = Arc::new(Follower::default());
         let early = Early::new(1, transport.clone(), Arc::new(Clock::new(&Tuning::fast(), Arc::default())));
@@ -267,7 +272,7 @@ mod tests {
         assert_eq!(early.answer(3, &append(13, 21), false).await, Some(AppendEntriesResponse::PartialSuccess(Some(id(20)))));
         assert_eq!(early.answer(3, &append(21, 21), false).await, None, "it has to be sent");
 
-        // So is the first entry of the new leader, while that writes it.
+        // The new leader's first entry is sent too, while the leader writes it.
         let vote = Vote::new_committed(4, 1);
         assert!(early.wanted(Some(vote), Some(id(20)), &entries(21, 21)));
         early.send(vote, Some(id(20)), None, entries(21, 21));
@@ -286,13 +291,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_vote_that_was_given_tells_and_only_of_the_same_history() {
-        // The last entry of the other is of a leader whose entries the candidate need not hold.
+        // The voter's last entry comes from a leader whose entries the candidate may not hold.
         let other = LogId::new(CommittedLeaderId::new(2, 3), 20);
         for (granted, held) in [(false, id(20)), (true, other)] {
             let (early, _) = after_a_vote(granted, held);
             assert_eq!(early.answer(3, &append(5, 12), false).await, None, "{granted} {held}");
         }
-        // Nor does it tell the leader of another term.
+        // The position does not carry over to another term.
         let (early, _) = after_a_vote(true, id(20));
         let later = AppendRequest { vote: Vote::new_committed(5, 1), ..append(5, 12) };
         assert_eq!(early.answer(3, &later, false).await, None);

@@ -1,7 +1,7 @@
-//! What a server asks of the leader in its clients' name, as bytes: proposals and read indexes.
+//! Wire format of the requests that a server forwards to the leader for its clients: proposals and read indexes.
 //!
-//! Both carry a hop mark. Only a request that comes from its first server is served, so a request goes from one server
-//! to one other and never on from there, whatever the servers believe about who leads.
+//! Both carry a hop count, and only first-hop requests are served. A request is therefore forwarded at most once,
+//! whatever the servers believe about the leader.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,14 +11,14 @@ use super::super::stored::{decode, encode};
 use super::super::types::Blob;
 use super::{PeerError, PeerRpc};
 
-/// The mark of a request that comes from the server its client asked.
+/// Hop count of a request from the server that the client contacted.
 const FIRST: u8 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct ProposeV1 {
     to: u64,
     hop: u8,
-    /// Each proposer's commands, encoded as they will stand in the log.
+    /// Each proposer's commands, encoded as they will be stored in the log.
     groups: Vec<Vec<Blob>>,
 }
 
@@ -28,29 +28,29 @@ struct ReadIndexV1 {
     hop: u8,
 }
 
-/// What became of one proposer's commands.
+/// The outcome of one proposer's forwarded commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Taken {
-    /// Committed and applied at `index`, with the encoded answers.
+    /// Committed and applied at `index`, with the encoded responses.
     Done { index: u64, answers: Vec<Blob> },
-    /// Not taken: this server does not lead.
+    /// Not accepted: this server is not the leader.
     NotLeader { leader: Option<u64> },
-    /// Not taken: its queue is full.
+    /// Not accepted: the queue is full.
     Overloaded,
-    /// Not taken: this server does not understand or allow it.
+    /// Not accepted: this server does not understand or allow the commands.
     Refused(String),
-    /// Taken, but what became of it is not known.
+    /// Accepted, but the outcome is unknown.
     Unknown,
 }
 
-/// The leader's word on a read.
+/// The leader's response to a read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ReadAt {
-    /// A read that sees everything up to here is linearizable.
+    /// A read that sees everything up to this index is linearizable.
     Index(u64),
-    /// This server does not lead, or could not prove it.
+    /// This server is not the leader, or could not prove it.
     NotLeader { leader: Option<u64> },
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn encode_propose(to: u64, groups: Vec<Vec<Blob>>) -> Bytes {
     encode(Kind::Request, PeerRpc::Propose as u64, &ProposeV1 { to, hop: FIRST, groups }).into()
 }
 
-/// The groups of a request meant for server `me`.
+/// Decodes the command groups of a request addressed to server `me`.
 pub(crate) fn decode_propose(me: u64, from: u64, body: &[u8]) -> Result<Vec<Vec<Blob>>, PeerError> {
     let kind = PeerRpc::Propose;
     let r: ProposeV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
@@ -75,7 +75,7 @@ pub(crate) fn encode_read_index(to: u64) -> Bytes {
     encode(Kind::Request, PeerRpc::ReadIndex as u64, &ReadIndexV1 { to, hop: FIRST }).into()
 }
 
-/// Checks a request meant for server `me`.
+/// Validates a request addressed to server `me`.
 pub(crate) fn decode_read_index(me: u64, from: u64, body: &[u8]) -> Result<(), PeerError> {
     let kind = PeerRpc::ReadIndex;
     let r: ReadIndexV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
@@ -100,7 +100,7 @@ pub(crate) fn encode_taken(groups: Vec<Taken>) -> Bytes {
     encode(Kind::Reply, PeerRpc::Propose as u64, &ProposeReplyV1 { groups }).into()
 }
 
-/// `None` when the answer is not one: the request may have been served all the same.
+/// Returns `None` if the response is malformed. The request may still have been served.
 pub(crate) fn decode_taken(body: &[u8]) -> Option<Vec<Taken>> {
     decode::<ProposeReplyV1>(Kind::Reply, PeerRpc::Propose as u64, body).ok().map(|r| r.groups)
 }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     proptest! {
-        /// A peer with a valid certificate may still send nonsense in an intact envelope.
+        /// A peer with a valid certificate may still send garbage in an intact envelope.
         #[test]
         fn nonsense_is_refused_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
             for kind in [PeerRpc::Propose, PeerRpc::ReadIndex] {

@@ -1,29 +1,29 @@
-//! Guard G3: an AppendEntries that would tear a hole into a log is refused.
+//! Guard G3: refuses an AppendEntries request that would leave a gap in a log.
 //!
-//! openraft 0.9 lets the replication tasks of a deposed leader run on for a moment. They keep reading the local log, which
-//! the new leader is already changing, and can send entries that do not follow `prev_log_id`, or entries newer than the
-//! vote they are sent under. Only a debug assertion in openraft looks at that; in a release build the hole reaches the
-//! disk and the server never starts again. Both the sender and the receiver check, so that either end may be older.
+//! openraft 0.9 lets a deposed leader's replication tasks run on briefly. They keep reading the local log, which the
+//! new leader is already changing. They can therefore send entries that do not follow `prev_log_id`, or that are newer
+//! than the request's vote. openraft checks this only with a debug assertion: in a release build the gap reaches the
+//! disk and the server never starts again. Both sender and receiver check, so either may run an older version.
 
 use super::super::types::AppendRequest;
 
-/// What is wrong with an AppendEntries request.
+/// The reason that an AppendEntries request is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// An entry does not directly follow the one before it (or `prev_log_id`).
     #[error("entry {found} does not follow, expected {expected}")]
     Hole {
-        /// Index that should come.
+        /// The expected index.
         expected: u64,
-        /// Index that came.
+        /// The received index.
         found: u64,
     },
-    /// An entry was made by a later leader than the one that sends it.
+    /// An entry comes from a later leader than the sender.
     #[error("entry {index} of term {entry_term} is newer than the vote of term {vote_term} it is sent under")]
     NewerThanVote {
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// Its term.
+        /// The entry's term.
         entry_term: u64,
         /// The sender's term.
         vote_term: u64,
@@ -31,11 +31,11 @@ pub enum Refusal {
     /// An entry is older than the one before it.
     #[error("entry {index} of term {entry_term} follows one of term {before}")]
     OlderThanBefore {
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// Its term.
+        /// The entry's term.
         entry_term: u64,
-        /// Term of the entry before.
+        /// The previous entry's term.
         before: u64,
     },
 }
@@ -43,7 +43,7 @@ pub enum Refusal {
 /// Checks that the entries are consecutive, start right after `prev_log_id` and are not newer than the vote.
 ///
 /// # Errors
-/// The first [`Refusal`].
+/// Returns the first violation found.
 pub fn check_append(request: &AppendRequest) -> Result<(), Refusal> {
     let mut before = request.prev_log_id;
     for entry in &request.entries {

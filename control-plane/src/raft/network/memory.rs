@@ -1,4 +1,4 @@
-//! Servers in one process that reach each other without a network: for tests and demonstrations.
+//! An in-process network between servers, for tests and demonstrations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ struct Wires {
     frozen: BTreeSet<u64>,
 }
 
-/// The wires between all servers of one process; cheap to clone.
+/// Connects all servers in one process. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct MemoryNetwork(Arc<Mutex<Wires>>);
 
@@ -31,7 +31,7 @@ impl fmt::Debug for MemoryNetwork {
 }
 
 impl MemoryNetwork {
-    /// Wires without servers.
+    /// Creates an empty network.
     pub fn new() -> Self {
         Self::default()
     }
@@ -45,7 +45,7 @@ impl MemoryNetwork {
         Arc::new(End { from: id, network: self.clone() })
     }
 
-    /// Lets the others reach `node`.
+    /// Makes `node` reachable by the others.
     pub fn connect<M: Machine>(&self, node: &RaftNode<M>) {
         let (id, node) = (node.id(), node.clone());
         let handler: Handler = Arc::new(move |from, kind, body| {
@@ -55,22 +55,22 @@ impl MemoryNetwork {
         self.lock().nodes.insert(id, handler);
     }
 
-    /// Takes server `id` away.
+    /// Makes server `id` unreachable.
     pub fn disconnect(&self, id: u64) {
         self.lock().nodes.remove(&id);
     }
 
-    /// Cuts the wire from `a` to `b`, in this direction only.
+    /// Cuts the link from `a` to `b`, in this direction only.
     pub fn cut(&self, a: u64, b: u64) {
         self.lock().cut.insert((a, b));
     }
 
-    /// Server `id` takes requests and never answers, as a stopped process does; what it sends goes nowhere.
+    /// Makes server `id` accept requests without ever responding, like a stopped process. Its own requests are lost.
     pub fn freeze(&self, id: u64) {
         self.lock().frozen.insert(id);
     }
 
-    /// Mends all cuts and thaws all servers; requests taken meanwhile stay unanswered.
+    /// Restores all links and unfreezes all servers. Requests accepted while frozen stay unanswered.
     pub fn heal(&self) {
         let mut wires = self.lock();
         wires.cut.clear();
@@ -100,7 +100,7 @@ impl PeerTransport for End {
                 return std::future::pending().await;
             }
             let answer = handler(from, kind, body).await?;
-            // The answer takes the wire back, which may be cut although the request arrived.
+            // The reverse link may be cut even though the request arrived.
             if is_cut(to.id, from) {
                 return Err(PeerError::Unreachable(format!("the wire from {} to {from} is cut", to.id)));
             }

@@ -1,6 +1,7 @@
-//! How servers talk to each other: openraft's requests as sealed bytes over a [`PeerTransport`].
+//! Raft's network layer: encodes openraft's requests as checksummed records and sends them over a [`PeerTransport`].
 //!
-//! The transport (QUIC with mTLS) authenticates the peer and moves bytes; what the bytes mean, and guard G3, live here.
+//! The transport (QUIC with mTLS) authenticates the peer and moves bytes. This module defines the messages and
+//! implements guard G3.
 
 mod client;
 mod early;
@@ -26,16 +27,16 @@ pub(crate) use self::wire::{Reply, Request, SnapshotKey, SnapshotPart, SnapshotP
 /// A server to call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its id; the transport must check that the certificate says the same.
+    /// The server's id. The transport must verify that its certificate matches.
     pub id: u64,
-    /// Its address as the membership has it.
+    /// The server's address according to the membership.
     pub addr: String,
 }
 
-/// The kinds of request. The numbers are on the wire and are never reused.
+/// The request kinds. Their numbers are part of the wire format and are never reused.
 ///
-/// `Snapshot` bodies hold up to 1 MiB; in a transport no request waits for another, so that a snapshot never blocks a
-/// heartbeat.
+/// `Snapshot` bodies hold up to 1 MiB. A transport must not make one request wait for another, so that a snapshot never
+/// blocks a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum PeerRpc {
@@ -43,19 +44,19 @@ pub enum PeerRpc {
     Append = 1,
     /// A request for a vote.
     Vote = 2,
-    /// A part of a snapshot.
+    /// A chunk of a snapshot.
     Snapshot = 3,
-    /// Commands that the leader shall commit for another server.
+    /// Commands forwarded to the leader.
     Propose = 4,
-    /// The index a linearizable read must have reached.
+    /// A request for the index that a linearizable read must wait for.
     ReadIndex = 5,
-    /// Around an election: the hand-over of leadership, and the question before one stands.
+    /// Leadership transfer and pre-vote.
     Transfer = 6,
-    /// Of a server to the leader: which agents it hears.
+    /// A server's lease report to the leader.
     Leases = 7,
-    /// Of a server to the leader, for a person: how the cluster is, and who shall lead.
+    /// Cluster administration, such as status and leadership transfer requests.
     Admin = 8,
-    /// A part of an artifact.
+    /// A chunk of an artifact.
     Artifact = 9,
 }
 
@@ -78,16 +79,16 @@ impl TryFrom<u8> for PeerRpc {
     }
 }
 
-/// Why a call to a peer failed. openraft retries all of them after a pause.
+/// Error from a call to a peer. openraft retries all of them after a pause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Nothing of the request was sent: there is no connection. What was asked has certainly not happened.
+    /// There was no connection and nothing was sent, so the request certainly had no effect.
     #[error("peer is unreachable: {0}")]
     NotSent(String),
-    /// No connection, or it broke; the request may have arrived.
+    /// The connection is missing or broke. The request may have arrived.
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
-    /// No answer in time.
+    /// No response arrived in time.
     #[error("peer did not answer in time")]
     Timeout,
     /// The request is malformed, meant for another server, or would damage the log.
@@ -98,25 +99,25 @@ pub enum PeerError {
     Stopped(String),
 }
 
-/// Moves one request to a peer and its answer back.
+/// Delivers a request to a peer and returns its response.
 pub trait PeerTransport: Send + Sync + Debug + 'static {
-    /// Calls `to` and waits for the answer, `ttl` at most. The other side passes the body to
+    /// Calls `to` and waits up to `ttl` for the response. The receiver passes the body to
     /// [`RaftNode::handle_peer_rpc`](super::RaftNode::handle_peer_rpc).
     fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// The longest round trip to a peer there is a connection to, as the network alone has it. Election timers follow it.
+    /// The longest network round trip to a connected peer. Election timers scale with it.
     fn round_trip(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-/// Answers what peers ask beside Raft's own requests; see [`RaftNode::set_handler`](super::RaftNode::set_handler).
+/// Handles peer requests other than Raft's own; see [`RaftNode::set_handler`](super::RaftNode::set_handler).
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers one request of server `from`, whose identity the transport has proven.
+    /// Handles one request from server `from`, which the transport has authenticated.
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
-/// The transport of a server without peers: reaches nobody.
+/// The transport of a server without peers. Every call fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeers;
 

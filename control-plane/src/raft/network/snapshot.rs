@@ -1,10 +1,11 @@
-//! Sending a snapshot: the bytes of its file in parts, one at a time, no faster than the pace.
+//! Sends a snapshot file in rate-limited chunks, one at a time.
 //!
 //! ```text
-//! head of the file (offset 0) --> receiver says which byte it wants --> parts of 1 MiB --> ... --> done
+//! file header (offset 0) --> the receiver returns the next offset --> 1 MiB chunks --> ... --> done
 //! ```
-//! The receiver's answers steer: after an interruption it wants more than 0 at once, after a restart 0 again. So a lost,
-//! doubled or late part costs a part, and nothing is kept here between two transfers.
+//! The receiver's responses drive the transfer: after an interruption it asks for a later offset, and after a restart
+//! for 0. A lost, duplicated or late chunk therefore costs only that chunk, and the sender keeps no state between
+//! transfers.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -19,20 +20,20 @@ use super::client::{PeerClient, RETRY};
 use super::wire::{Reply, Request, SnapshotKey, SnapshotPart};
 use super::{PeerError, PeerRpc};
 
-/// Most bytes of a snapshot in one request.
+/// Maximum number of snapshot bytes in one request.
 pub(crate) const PART: usize = 1 << 20;
-/// Longest wait for the answer to a part that does not end the snapshot.
+/// Timeout for any chunk but the last.
 const PART_TTL: Duration = Duration::from_secs(10);
-/// Failed requests in a row before openraft is told, which then starts anew with its newest snapshot.
+/// Consecutive failures before the error is returned to openraft, which restarts with its newest snapshot.
 const TRIES: usize = 5;
 
 type Moment = <Runtime as AsyncRuntime>::Instant;
 
-/// Spreads bytes over time, so that snapshots leave room for everything else on the disk and the wire.
+/// Rate limiter that keeps snapshots from saturating the disk and the network.
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_per_second: u64,
-    /// When the bytes allowed so far have left.
+    /// The time at which all bytes admitted so far will have been sent.
     free: Mutex<Option<Moment>>,
 }
 
@@ -41,7 +42,7 @@ impl Pace {
         Self { bytes_per_second: bytes_per_second.max(1), free: Mutex::new(None) }
     }
 
-    /// Waits for the turn of the next `bytes`.
+    /// Waits until `bytes` more may be sent.
     pub(crate) async fn turn(&self, bytes: usize) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let turn = {
@@ -55,13 +56,13 @@ impl Pace {
 }
 
 impl PeerClient {
-    /// Sends a snapshot until the peer has installed it. Gives the peer's vote; one above `vote` means that this server
-    /// leads no more.
+    /// Sends a snapshot until the peer has installed it, and returns the peer's vote. A vote above `vote` means that
+    /// this server has been deposed.
     pub(super) async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<Types>) -> Result<Vote, PeerError> {
         let Some(held) = snapshot.snapshot.0 else {
             return Err(PeerError::Refused("the snapshot to send has no file".to_owned()));
         };
-        // Decay of our own file must not look like a fault of the peer, which could only refuse it again and again.
+        // Verify first, so that local corruption is not blamed on the peer, which would refuse the file forever.
         let file = held.clone();
         self.io.run(move || file.verify()).await.map_err(|e| self.failed(&e))?;
         let head = held.head();
@@ -69,7 +70,7 @@ impl PeerClient {
 
         let (mut at, mut failures, mut moved) = (0, 0, Moment::now());
         loop {
-            // The first part is the head alone: its answer may be that most of the file is there already.
+            // Send only the header first, because the peer may already have most of the file.
             let most = if at == 0 { held.start().min(PART as u64) as usize } else { PART };
             let file = held.clone();
             let bytes = self.io.run(move || file.read(at, most)).await.map_err(|e| self.failed(&e))?;
@@ -88,7 +89,7 @@ impl PeerClient {
                     if said.wants > at {
                         moved = Moment::now();
                     } else {
-                        // It has begun anew, or has all and is installing it.
+                        // The peer has restarted the transfer, or has everything and is installing it.
                         Runtime::sleep(RETRY).await;
                     }
                     at = said.wants;

@@ -1,7 +1,7 @@
-//! Requests and answers between servers as bytes.
+//! Wire format of Raft's requests and responses.
 //!
-//! Each is a sealed record (versioned, checksummed). Entries travel exactly as they are stored. A request names the
-//! server it is meant for, so that a stale address cannot deliver it to another member.
+//! Each message is a versioned, checksummed record. Entries are sent exactly as they are stored. A request names its
+//! intended recipient, so that a stale address cannot deliver it to another member.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -28,7 +28,7 @@ struct VoteRequestV1 {
     last: Option<LogIdV1>,
 }
 
-/// Consecutive bytes of a snapshot file. The checksum over all of it is the one of the record.
+/// A chunk of a snapshot file. The record's checksum covers all of it.
 #[derive(Serialize, Deserialize)]
 struct SnapshotPartV1 {
     to: u64,
@@ -41,18 +41,18 @@ struct SnapshotPartV1 {
     bytes: Blob,
 }
 
-/// Which snapshot a part belongs to; equal in all parts of one transfer, also over an interruption.
+/// Identifies a snapshot. It is the same in all chunks of a transfer, even across interruptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotKey {
     pub id: String,
     pub last: Option<LogId>,
     /// BLAKE3 of the content.
     pub hash: [u8; 32],
-    /// Length of the file, head and content.
+    /// Length of the file, including the header.
     pub total: u64,
 }
 
-/// Bytes of a snapshot file and where they belong. Without bytes, at the end, it asks whether all is installed.
+/// A chunk of a snapshot file and its offset. An empty chunk at the end asks whether the snapshot is installed.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotPart {
     pub key: SnapshotKey,
@@ -60,12 +60,12 @@ pub(crate) struct SnapshotPart {
     pub bytes: Bytes,
 }
 
-/// What the receiver says to a part.
+/// The receiver's response to a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotProgress {
-    /// Its vote; one above the sender's says that the sender leads no more.
+    /// The receiver's vote. If it is higher than the sender's, the sender has been deposed.
     pub vote: Vote,
-    /// The byte it wants next.
+    /// The offset that the receiver needs next.
     pub wants: u64,
     /// Whether the snapshot is installed, or was not needed.
     pub done: bool,
@@ -80,7 +80,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// The vote of the leader this comes from, if it is a leader's.
+    /// The sender's vote, if this request comes from a leader.
     pub(crate) fn leader(&self) -> Option<Vote> {
         match self {
             Self::Append(request) => Some(request.vote),
@@ -140,7 +140,7 @@ impl Request {
         if to != me {
             return Err(PeerError::Refused(format!("{kind:?} request for server {to} reached server {me}")));
         }
-        // All three are sent by the candidate or leader the vote names; anything else is a forgery.
+        // All three requests must come from the candidate or leader that the vote names. Anything else is a forgery.
         if vote.node != from {
             return Err(PeerError::Refused(format!("server {from} sent a {kind:?} request in the name of server {}", vote.node)));
         }
@@ -171,7 +171,7 @@ struct SnapshotReplyV1 {
     done: bool,
 }
 
-/// Answers, each under the number of its request.
+/// Encodes and decodes responses. Each is tagged with the number of its request kind.
 pub(crate) struct Reply;
 
 impl Reply {
@@ -278,7 +278,7 @@ mod tests {
             prop_assert!(Request::decode(1, 2, PeerRpc::Append, &body[..cut.index(body.len())]).is_err());
         }
 
-        /// A peer with a valid certificate may still send nonsense in an intact envelope.
+        /// A peer with a valid certificate may still send garbage in an intact envelope.
         #[test]
         fn intact_envelopes_of_nonsense_are_refused_without_a_panic(payload in proptest::collection::vec(any::<u8>(), 0..200)) {
             for kind in [PeerRpc::Append, PeerRpc::Vote, PeerRpc::Snapshot] {

@@ -1,4 +1,4 @@
-//! Three servers in one process.
+//! Tests with three servers in one process.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ impl Cluster {
         self.nodes.insert(id, (node, seen));
     }
 
-    /// Ends a server as a power cut does: what was not flushed is gone.
+    /// Stops a server as a power cut would, losing everything that was not flushed.
     pub(super) async fn kill(&mut self, id: u64) {
         self.network.disconnect(id);
         self.disks[&id].crash(Crash::LoseAll);
@@ -44,7 +44,7 @@ impl Cluster {
         node.shutdown().await;
     }
 
-    /// The server that leads and is followed by a majority of those that run.
+    /// Waits for a leader that a majority follows, and returns its id.
     pub(super) async fn leader(&self) -> u64 {
         let mut found = None;
         eventually("a leader", || {
@@ -59,7 +59,7 @@ impl Cluster {
         self.nodes.values().filter(|(n, _)| n.status().leader == Some(leader)).count() >= 2
     }
 
-    /// Proposes wherever the leader is, until it is answered. The command must bear to be applied twice.
+    /// Retries a proposal on all servers until it succeeds. The command must be idempotent.
     pub(super) async fn write(&self, command: Command) -> u64 {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -124,7 +124,7 @@ async fn three_servers_elect_replicate_and_survive_the_loss_of_the_leader() {
     cluster.stop().await;
 }
 
-/// Whichever follower it is: the other one takes its place long before a call to the silent one is given up.
+/// Whichever follower goes silent, the other completes the quorum long before the call to the silent one times out.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_falls_silent_holds_up_no_write() {
     let (cluster, leader, others) = super::forward::led().await;
@@ -180,14 +180,14 @@ async fn a_server_that_was_away_is_caught_up_by_a_snapshot() {
     cluster.write(set("after", 1)).await;
     assert_eq!(cluster.converged().await.values.len(), 102);
     assert!(cluster.nodes[&away].0.status().snapshot.is_some());
-    // What it was given is durable: it starts from it again.
+    // The received snapshot is durable: the server restarts from it.
     cluster.kill(away).await;
     cluster.start(away).await;
     assert_eq!(cluster.converged().await.values.len(), 102);
     cluster.stop().await;
 }
 
-/// A wire that loses, doubles and delays parts of snapshots by a fixed pattern, and counts them.
+/// A transport that loses and duplicates snapshot chunks in a fixed pattern, and counts them.
 #[derive(Debug)]
 struct Rough {
     wire: Arc<dyn super::super::PeerTransport>,
@@ -211,7 +211,7 @@ impl super::super::PeerTransport for Rough {
         self.largest.fetch_max(body.len(), Relaxed);
         Box::pin(async move {
             match n % 5 {
-                // Lost on the way there, on the way back, doubled, and doubled with the answer to the second.
+                // Request lost; response lost; duplicated with the first response; duplicated with the second response.
                 1 => Err(PeerError::Timeout),
                 2 => wire.call(to, kind, body, ttl).await.and(Err(PeerError::Timeout)),
                 3 => {
@@ -303,7 +303,8 @@ async fn a_leader_cut_off_from_its_peers_answers_neither_writes_nor_reads() {
     assert!(matches!(read, Err(ReadError::Timeout | ReadError::NoLeader { .. })), "{read:?}");
     eventually("another leader", || cluster.nodes.iter().any(|(id, (n, _))| *id != old && n.status().role == Role::Leader)).await;
     let refused = Instant::now();
-    // After twice the election timeout, which grows where flushes are slow; a part of a millisecond is not told.
+    // Proposals are refused after twice the election timeout, which grows with slow flushes. The status omits fractions
+    // of a millisecond.
     let alone = |status: Status| status.quorum_age_ms.is_none_or(|ms| ms > 2 * (status.election_timeout_ms + 1));
     eventually("refused at once", || alone(cluster.nodes[&old].0.status())).await;
     let answer = cluster.nodes[&old].0.propose(set("lost", 2)).await;
@@ -343,8 +344,8 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     nodes[&1].0.remove_learner(3).await.unwrap();
     eventually("it is gone", || !nodes[&1].0.status().members.contains_key(&3)).await;
     assert!(nodes[&1].0.change_voters(BTreeSet::from([1, 9])).await.is_err(), "server 9 is no member");
-    // The leader goes last: what it acknowledged on its way out, the other one need not have applied.
-    let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may not live to say so
+    // The leader leaves last. The other server may not have applied what the leader acknowledged on its way out.
+    let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may step down before it can respond
     eventually("the last one is the newest", || {
         let (newest, leads) = (nodes[&2].0.is_newest(), nodes[&2].0.status().role == Role::Leader);
         assert!(leads || !newest, "it does not lead yet");
@@ -357,7 +358,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     }
 }
 
-/// A leader without a vote goes on acknowledging writes until it steps down.
+/// A leader without a vote keeps acknowledging writes until it steps down.
 #[tokio::test(start_paused = true)]
 async fn the_last_voter_takes_its_state_for_the_newest_only_when_it_leads() {
     let (cluster, leader, others) = super::forward::led().await;
@@ -372,7 +373,7 @@ async fn the_last_voter_takes_its_state_for_the_newest_only_when_it_leads() {
     cluster.stop().await;
 }
 
-/// Guard G3 at the receiver: the bytes are intact and the sender is who it says, and still the request is refused.
+/// Guard G3 at the receiver: the request is refused even though it is intact and its sender is authentic.
 #[tokio::test]
 async fn g3_an_append_with_a_hole_is_refused_by_the_receiver() {
     use openraft::{CommittedLeaderId, EntryPayload, LogId};

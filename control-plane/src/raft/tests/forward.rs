@@ -1,4 +1,4 @@
-//! Reads and writes on servers that do not lead, while all is well.
+//! Tests of reads and writes on followers in a healthy cluster.
 
 use super::super::network::forwarded::{self, ReadAt, Taken};
 use super::super::types::Blob;
@@ -6,12 +6,12 @@ use super::super::{IoMode, MAX_BATCH_COMMANDS, PeerError, PeerRpc, ProposeError,
 use super::cluster::Cluster;
 use super::*;
 
-/// For tests under tokio's paused clock: time passes only while everybody waits.
+/// Settings for tests under Tokio's paused clock, which advances only while all tasks wait.
 pub(super) fn paused() -> Tuning {
     Tuning { io: IoMode::Inline, ..Tuning::fast() }
 }
 
-/// A cluster, its leader and the others.
+/// Starts a cluster and returns it with its leader and followers.
 pub(super) async fn led() -> (Cluster, u64, Vec<u64>) {
     let cluster = Cluster::found(paused()).await;
     let leader = cluster.leader().await;
@@ -25,7 +25,7 @@ impl Cluster {
         &self.nodes[&id].0
     }
 
-    /// What readers of server `id` see now.
+    /// Returns the value of `key` that server `id` has published.
     pub(super) fn sees(&self, id: u64, key: &str) -> Option<u64> {
         self.nodes[&id].1.lock().unwrap().1.values.get(key).copied()
     }
@@ -107,7 +107,7 @@ async fn a_server_that_does_not_lead_sends_nothing_further() {
     cluster.stop().await;
 }
 
-/// In the log it would stop every server that runs the leader's version.
+/// In the log, such a command would stop every server that runs the leader's version.
 #[tokio::test(start_paused = true)]
 async fn a_command_the_leader_does_not_understand_is_refused_and_harms_nobody() {
     let (cluster, leader, others) = led().await;

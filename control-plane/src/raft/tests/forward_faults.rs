@@ -1,4 +1,4 @@
-//! Reads and writes on any server while the leader, or the way to it, is lost.
+//! Tests of reads and writes on any server while the leader is down or unreachable.
 
 use super::super::{ProposeError, ReadError, Role};
 use super::cluster::Cluster;
@@ -7,13 +7,13 @@ use super::*;
 
 type Clock = tokio::time::Instant;
 
-/// A write may take twice the patience, a read the patience once; a little more for the turns of the tasks.
+/// A write may take twice the request timeout and a read once, plus a little for task scheduling.
 const WRITE_MAX: Duration = Duration::from_millis(10_100);
 const READ_MAX: Duration = Duration::from_millis(5_100);
-/// Without a leader nobody waits longer than this.
+/// Longest that a request may wait when there is no leader.
 const LEADERLESS_MAX: Duration = Duration::from_millis(3_300);
 
-/// What a client of server `id` gets for a repeatable write, a write that is not, and a read; each within its bound.
+/// Runs an idempotent write, a non-idempotent write and a read on server `id`, and checks each against its time limit.
 async fn bounded(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), String>; 3] {
     let node = cluster.node(id);
     let began = Clock::now();
@@ -42,7 +42,7 @@ async fn a_killed_leader_costs_an_election_and_no_error() {
     cluster.kill(leader).await;
     let began = Clock::now();
     let (a, b) = tokio::join!(bounded(&cluster, others[0], 1), bounded(&cluster, others[1], 1));
-    // Nothing could be sent to it, so even what must not be repeated is tried again.
+    // Nothing could be sent to the dead leader, so even the non-idempotent write is retried.
     assert!(a.iter().chain(&b).all(Result::is_ok), "{a:?} {b:?}");
     println!("all served {:?} after the leader was lost", began.elapsed());
     assert!(began.elapsed() < LEADERLESS_MAX, "{:?}", began.elapsed());
@@ -57,10 +57,10 @@ async fn a_frozen_leader_is_left_for_the_next_one() {
     let (a, b) = tokio::join!(bounded(&cluster, others[0], 1), bounded(&cluster, others[1], 1));
     for [safe, plain, read] in [a, b] {
         assert_eq!((safe, read), (Ok(()), Ok(())));
-        // It was sent, and nobody can say what became of it, unless the next leader was there already.
+        // The write was sent and its outcome is unknown, unless the next leader had already been elected.
         assert!(plain.is_ok() || plain == Err(ProposeError::Unknown.to_string()), "{plain:?}");
     }
-    // The frozen one finds itself alone and says so.
+    // The frozen leader finds itself without a quorum and returns errors.
     let [safe, plain, read] = bounded(&cluster, leader, 1).await;
     assert!(safe.is_err() && plain.is_err() && read.is_err());
     cluster.network.heal();
@@ -92,7 +92,7 @@ async fn a_server_cut_off_from_everybody_answers_in_time() {
     cluster.stop().await;
 }
 
-/// One direction of one wire, or of all of the leader's, is cut: everything is served or refused in time.
+/// Cuts one direction of one link, or of all the leader's links. Every request is served or refused in time.
 #[tokio::test(start_paused = true)]
 async fn wires_cut_one_way_leave_no_request_hanging() {
     for case in 0..4 {

@@ -1,5 +1,5 @@
-//! Whatever wires are cut and servers freeze: every acknowledged write is there exactly once, and each client sees what
-//! it wrote, on any server.
+//! Property test: under any partitions and frozen servers, every acknowledged write is applied exactly once, and each
+//! client reads its own writes on any server.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ use super::*;
 const CLIENTS: u64 = 4;
 const WRITES: u64 = 12;
 
-/// What happens to the network, and for how long it stays so.
+/// A network fault and its duration.
 #[derive(Clone, Debug)]
 enum Fault {
     Cut { pairs: Vec<(u64, u64)>, ms: u64 },
@@ -32,7 +32,7 @@ fn fault() -> impl Strategy<Value = Fault> {
     ]
 }
 
-/// One client: writes one after the other, each on servers of its choice until it is acknowledged.
+/// One client. It writes sequentially, retrying each write on randomly chosen servers until it is acknowledged.
 async fn client(cluster: &Cluster, id: u64, choices: &[u64]) {
     let key = format!("c{id}");
     let mut choices = choices.iter().cycle();

@@ -1,4 +1,4 @@
-//! Tests of the module as a whole, with a small key-value machine in place of the core.
+//! Tests of the whole Raft layer, with a small key-value state machine in place of the core.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
@@ -28,7 +28,7 @@ enum Command {
         key: String,
         by: u64,
     },
-    /// Adds once, however often it is applied.
+    /// An idempotent add.
     AddOnce {
         client: u64,
         seq: u64,
@@ -47,14 +47,14 @@ struct Answer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     values: BTreeMap<String, u64>,
-    /// Every command applied, so that a lost, doubled or reordered one shows.
+    /// Every applied command, so that lost, duplicated or reordered ones can be detected.
     history: Vec<(u64, String)>,
-    /// Answers to [`Command::AddOnce`].
+    /// Responses to [`Command::AddOnce`], by request id.
     #[serde(default)]
     answered: Vec<((u64, u64), Answer)>,
 }
 
-/// The machine, and the state its readers see.
+/// The state machine, and the state that it has published.
 #[derive(Default)]
 struct Kv {
     state: State,
@@ -145,7 +145,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Awaits what must happen within moments.
+/// Awaits a future with a 20-second timeout.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), what).await.expect("within 20 s")
 }

@@ -1,4 +1,4 @@
-//! Stores made and read while no server runs on them.
+//! Tests of creating and reading stores offline.
 
 use optimus_common::disk::Disk;
 use optimus_common::disk::sim::{Crash, MemDisk};
@@ -29,7 +29,7 @@ async fn a_seeded_server_leads_alone_goes_on_at_its_index_and_takes_new_learners
     let network = MemoryNetwork::new();
     let (node, seen) = start(INDEX, disk.clone(), Tuning::fast(), network.transport(INDEX)).await.unwrap();
     network.connect(&node);
-    node.initialize_single("new:1").await.unwrap(); // does nothing: it is a member
+    node.initialize_single("new:1").await.unwrap(); // no-op: the server is already a member
     eventually("the seeded server leads", || node.status().role == Role::Leader).await;
     assert!(node.status().term > 9);
     let (index, answer) = node.propose(add("k", 1)).await.unwrap();
@@ -47,14 +47,14 @@ async fn a_seeded_server_leads_alone_goes_on_at_its_index_and_takes_new_learners
 
     node.shutdown().await;
     learner.shutdown().await;
-    // And once more, from its own disk.
+    // Salvage the same store again.
     let again = salvage(Arc::new(disk), Kv::default()).unwrap();
     assert_eq!(again.machine.state.values["k"], 9);
     assert_eq!(again.voters, [[INDEX, index].into()]);
     assert_eq!(again.members[&index], "second:1");
 }
 
-/// Cuts the power after every single change of the disk.
+/// Simulates a power loss after every single change to the disk.
 #[tokio::test]
 async fn a_seed_cut_short_never_starts_as_anything_else() {
     let steps = {
@@ -72,7 +72,7 @@ async fn a_seed_cut_short_never_starts_as_anything_else() {
             disk.crash(if case == 0 { Crash::LoseAll } else { Crash::Scattered { seed: case } });
             if disk.list().unwrap().is_empty() {
                 assert!(done.is_err());
-                empty += 1; // nothing is there; the restore is simply repeated
+                empty += 1; // nothing was written, so the restore can simply be repeated
                 continue;
             }
             match owner(&disk) {
@@ -103,7 +103,7 @@ fn a_store_is_only_made_where_there_is_none() {
     assert!(matches!(seed(Arc::new(disk), &a_seed()), Err(StoreError::NotEmpty { .. })));
 }
 
-/// redb would make a database of it in which nobody has voted. A server asks whose the store is before it opens it.
+/// redb would turn the file into a database with no vote. A server checks the store's owner before it opens it.
 #[test]
 fn a_store_that_was_emptied_is_refused_and_left_as_it_is() {
     let disk = MemDisk::new();
@@ -137,13 +137,14 @@ async fn salvage_applies_the_whole_log_also_what_was_never_known_to_be_committed
             nodes[0].trigger_snapshot().await.unwrap();
         }
     }
-    // Each acknowledged write is on the quorum; wait until this one is among it.
+    // Each acknowledged write is on a quorum. Wait until the survivor has it too.
     nodes[0].wait_applied(last).await.unwrap();
     let applied = *nodes[0].applied().borrow();
     for id in 2..=3 {
         network.disconnect(id);
     }
-    // Appended on the survivor when it leads, and never acknowledged: it is kept, and said to be unknown.
+    // If the survivor is the leader, this is appended but never acknowledged. Salvage keeps it and reports it as
+    // uncommitted.
     let _ = tokio::time::timeout(Duration::from_millis(300), nodes[0].propose(set("tail", 1))).await;
     for node in &nodes {
         node.shutdown().await;
@@ -159,7 +160,7 @@ async fn salvage_applies_the_whole_log_also_what_was_never_known_to_be_committed
         assert_eq!(found.machine.state.values["tail"], 1);
         assert!(found.committed < found.last.1);
     }
-    // Reading changes nothing: it can be read again, and the server could still start.
+    // Salvaging changes nothing, so the store can be read again and the server could still start.
     let again = salvage(Arc::new(disk), Kv::default()).unwrap();
     assert_eq!((again.last, again.machine.state), (found.last, found.machine.state));
 }

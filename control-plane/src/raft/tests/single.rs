@@ -1,4 +1,4 @@
-//! One server: founding, proposing, restarting, stopping, failing.
+//! Tests of a single server: bootstrap, proposals, restarts, shutdown and failures.
 
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() 
     node.shutdown().await;
     assert_eq!(node.propose(set("b", 1)).await, Err(ProposeError::Stopped));
 
-    // Timers so long that an election timeout cannot be what makes it lead.
+    // The timers are so long that leadership cannot come from an election timeout.
     let slow = Tuning {
         heartbeat: Duration::from_secs(60),
         election_min: Duration::from_secs(120),
@@ -72,7 +72,7 @@ async fn with_the_only_vote_a_server_knows_its_state_to_be_the_newest() {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
         assert!(node.is_newest() && seen.lock().unwrap().0 >= index);
     }
-    // After a power cut the disk does not say that the last write was committed.
+    // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
     node.shutdown().await;
     assert!(!node.is_newest(), "it has stopped");
@@ -126,7 +126,8 @@ async fn a_full_queue_and_a_too_large_proposal_are_refused() {
     assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 1, .. })), "{refused:?}");
     assert_eq!(node.propose_many(Vec::new()).await.unwrap().1, []);
 
-    // On one thread nobody takes from the queue before all have asked: 2 fit, the others are told at once.
+    // On a single thread, nothing drains the queue until all have proposed: two fit, and the rest are refused
+    // immediately.
     let (a, b) = (set("a", 1), set("b", 1));
     let all = futures_util::future::join_all((0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() }))).await;
     assert_eq!(all.iter().filter(|r| r.is_ok()).count(), 2);
@@ -183,7 +184,7 @@ async fn a_failed_flush_ends_the_node_with_its_reason() {
     node.shutdown().await;
 }
 
-/// A machine of an older release: it does not know `Add`.
+/// The state machine of an older release, which does not know `Add`.
 #[derive(Default)]
 struct Older;
 
@@ -243,7 +244,7 @@ async fn a_state_that_has_outgrown_the_binary_stops_the_server_before_anybody_se
     assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
 }
 
-/// A machine that panics at what its test names.
+/// A state machine that panics in the operation named by `at`.
 struct Fragile {
     at: &'static str,
 }
@@ -296,7 +297,7 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
             assert!(matches!(soon(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
             soon(node.shutdown()).await;
 
-            // A binary that can do it opens the store again.
+            // A binary without the bug can open the store again.
             disk.crash(Crash::LoseAll);
             let node = RaftNode::start(config("never")).await.unwrap();
             eventually("leads", || *node.is_leader().borrow()).await;
@@ -338,17 +339,17 @@ async fn a_core_that_dies_or_hangs_ends_the_server() {
         let expected = if hangs { "has not answered for 5 s" } else { "a bug in the core|panicked|has ended" };
         assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
         assert!(matches!(soon(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
-        // While it hangs: nobody starts another server before this one has ended.
+        // Shutdown must finish while the core hangs, because no replacement starts until this process exits.
         soon(node.shutdown()).await;
         drop(release);
         let _ = soon(inside).await;
     }
 }
 
-/// Whether flushes wait.
+/// Whether flushes are blocked.
 type Hold = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
 
-/// A disk whose flushes of snapshots wait as long as they are held.
+/// A disk whose snapshot flushes block while the gate is held.
 #[derive(Debug)]
 struct Slow {
     disk: MemDisk,
@@ -380,7 +381,7 @@ impl optimus_common::disk::DiskFile for SlowFile {
 impl Disk for Slow {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
         let file = self.disk.open(name)?;
-        // Only snapshots are slow: the log has its own flushes.
+        // Only snapshots are slow. The log flushes normally.
         Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.held.clone())) } else { file })
     }
     fn exists(&self, name: &str) -> std::io::Result<bool> {
@@ -416,7 +417,7 @@ async fn writes_go_on_while_a_snapshot_is_written() {
     *held.0.lock().unwrap() = false;
     held.1.notify_all();
     eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
-    // Taking one did not stop the policy (upstream d0e245a2): the next ones follow.
+    // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
     let first = node.status().snapshot;
     for n in 0..120 {
         soon(node.propose(add("n", n))).await.unwrap();
@@ -444,7 +445,7 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
     assert!(matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }), "{e}");
 }
 
-/// Also with no entry to apply afterwards, which would publish it by the way.
+/// This must hold even with no later entry, whose apply would publish the state as a side effect.
 #[tokio::test]
 async fn a_restored_state_is_shown_to_readers() {
     let disk = MemDisk::new();

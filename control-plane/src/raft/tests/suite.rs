@@ -1,4 +1,4 @@
-//! openraft's own conformance suite on the production store, on both kinds of disk.
+//! Runs openraft's conformance suite against the production store, on both real and simulated disks.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::super::tuning::IoMode;
 use super::super::types::Types;
 use super::Kv;
 
-/// Keeps alive what the store needs; the purge gate stands open, since the suite purges without snapshots.
+/// Keeps the store's dependencies alive. The purge gate is always open, because the suite purges without snapshots.
 struct Guard {
     _gate: watch::Sender<Option<u64>>,
     _writer: WriterHandle,

@@ -1,4 +1,4 @@
-//! Handing leadership over, and elections that need not be.
+//! Tests of leadership transfer and of avoiding needless elections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -21,7 +21,7 @@ impl Cluster {
         Self::over(voters, tuning, |end| end).await
     }
 
-    /// Founds a cluster whose servers reach each other through what `wrap` makes of their ends of the network.
+    /// Bootstraps a cluster in which each server's transport is wrapped by `wrap`.
     async fn over(voters: u64, tuning: Tuning, wrap: impl Fn(Arc<dyn PeerTransport>) -> Arc<dyn PeerTransport>) -> Self {
         let network = MemoryNetwork::new();
         let mut nodes = BTreeMap::new();
@@ -40,7 +40,7 @@ impl Cluster {
         &self.nodes[&id].0
     }
 
-    /// Who leads and is followed by everyone the network still reaches.
+    /// Waits for a leader that a majority follows, and returns its id.
     async fn leader(&self) -> u64 {
         let mut found = None;
         eventually("a leader", || {
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all servers hold the same and gives it.
+    /// Waits until all servers have the same state, and returns it.
     async fn converged(&self) -> State {
         eventually("all servers hold the same", || {
             let states: Vec<_> = self.nodes.values().map(|(_, s)| s.lock().unwrap().clone()).collect();
@@ -73,7 +73,7 @@ impl Cluster {
     }
 }
 
-/// Writers that go wherever the leader is and remember what was acknowledged.
+/// Background writers that follow the leader and record their acknowledged writes.
 struct Load {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
@@ -158,7 +158,7 @@ async fn leadership_goes_round_under_load_and_no_acknowledged_write_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_shuts_down_hands_over_first() {
-    // Timers so long that an election by timeout cannot be what brings the next leader.
+    // The timers are so long that the next leader cannot come from an election timeout.
     let tuning = Tuning {
         heartbeat: Duration::from_secs(1),
         election_min: Duration::from_secs(60),
@@ -196,17 +196,17 @@ async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
     assert_eq!(node.transfer_leader(Some(leader)).await, Err(TransferError::NotVoter(leader)), "itself");
     assert_eq!(cluster.node(other).transfer_leader(None).await, Err(TransferError::NoLeader { leader: Some(leader) }));
 
-    // Dead: level, as far as the leader knows, but silent.
+    // A dead target: caught up as far as the leader knows, but silent.
     cluster.network.disconnect(other);
     let dead = node.transfer_leader(Some(other)).await;
     assert!(matches!(dead, Err(TransferError::Refused { target, .. }) if target == other), "{dead:?}");
-    // Behind: it misses what is written now.
+    // A lagging target: it misses these writes.
     for n in 0..400 {
         node.propose(set("n", n)).await.unwrap();
     }
     let behind = node.transfer_leader(Some(other)).await;
     assert!(matches!(behind, Err(TransferError::Behind { target, .. }) if target == other), "{behind:?}");
-    // Without a name it goes to the one that is up to date.
+    // Without an explicit target, leadership goes to the up-to-date voter.
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "nothing has changed");
     let third = (1..=3).find(|id| *id != leader && *id != other).unwrap();
     assert_eq!(node.transfer_leader(None).await, Ok(third));
@@ -216,7 +216,7 @@ async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
     cluster.stop().await;
 }
 
-/// In a cluster at rest a server that is gone holds as much of the log as the others.
+/// In an idle cluster, a dead server's log is as long as the others'.
 #[tokio::test(start_paused = true)]
 async fn a_hand_over_without_a_name_passes_over_the_dead() {
     let cluster = Cluster::found(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }).await;
@@ -239,14 +239,14 @@ async fn a_single_server_has_nobody_to_hand_over_to() {
     node.shutdown().await;
 }
 
-/// Loses requests of one kind, to one server or to all (0), while the switch is on.
+/// Drops requests of one kind, to one server or to all (0), while `on` is set.
 #[derive(Debug)]
 struct Lossy {
     end: Arc<dyn PeerTransport>,
     kind: PeerRpc,
     to: Arc<AtomicU64>,
     on: Arc<AtomicBool>,
-    /// Pre-votes asked for while the switch is on.
+    /// Number of pre-votes requested while `on` is set.
     asked: Arc<AtomicU64>,
 }
 
@@ -265,7 +265,7 @@ impl PeerTransport for Lossy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_target_that_fails_in_the_middle_leaves_somebody_leading_and_proposals_go_on() {
-    // As if the target died right after it was told to lead: its requests for votes are lost.
+    // Simulates the target dying right after it is told to campaign: its vote requests are lost.
     let mute = Arc::new(AtomicBool::new(false));
     let lossy = |end| -> Arc<dyn PeerTransport> {
         Arc::new(Lossy { end, kind: PeerRpc::Vote, to: Arc::default(), on: mute.clone(), asked: Arc::default() })
@@ -287,7 +287,7 @@ async fn a_target_that_fails_in_the_middle_leaves_somebody_leading_and_proposals
     cluster.stop().await;
 }
 
-/// Two votes out of four are enough, whichever server is slow to give its own.
+/// Two of the other four votes are enough, whichever server is slow.
 #[tokio::test(start_paused = true)]
 async fn a_hand_over_needs_the_vote_of_no_server_in_particular() {
     let silent = Arc::new(AtomicU64::new(u64::MAX));
@@ -306,7 +306,7 @@ async fn a_hand_over_needs_the_vote_of_no_server_in_particular() {
     cluster.stop().await;
 }
 
-/// Over a real network that makes the connections that its election needs.
+/// On a real network, this opens the connections that the target's election needs.
 #[tokio::test(start_paused = true)]
 async fn who_is_about_to_lead_has_spoken_with_all_voters() {
     let (on, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -326,7 +326,7 @@ async fn who_is_about_to_lead_has_spoken_with_all_voters() {
     cluster.stop().await;
 }
 
-/// Takes its time with what servers say to each other around an election.
+/// Delays leadership transfer and pre-vote messages.
 #[derive(Debug)]
 struct Slow(Arc<dyn PeerTransport>);
 
@@ -343,7 +343,7 @@ impl PeerTransport for Slow {
     }
 }
 
-/// It asks the others before it answers, which is no part of its own time.
+/// The target contacts the other voters before it responds, which must not count against its timeout.
 #[tokio::test(start_paused = true)]
 async fn a_target_has_as_long_to_agree_as_the_other_voters() {
     let slow = |end| -> Arc<dyn PeerTransport> { Arc::new(Slow(end)) };
@@ -354,7 +354,7 @@ async fn a_target_has_as_long_to_agree_as_the_other_voters() {
     cluster.stop().await;
 }
 
-/// Remembers the length of the longest append.
+/// Records the size of the largest append.
 #[derive(Debug)]
 struct Measured(Arc<dyn PeerTransport>, Arc<AtomicU64>);
 
@@ -367,7 +367,8 @@ impl PeerTransport for Measured {
     }
 }
 
-/// openraft would look for the end of the other's log with hundreds of entries at a time, and commit nothing until then.
+/// openraft would search for the end of the follower's log by resending hundreds of entries at a time, and commit
+/// nothing until then.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_sends_nobody_again_what_it_holds() {
     let longest = Arc::new(AtomicU64::new(0));
@@ -387,7 +388,7 @@ async fn a_new_leader_sends_nobody_again_what_it_holds() {
     cluster.stop().await;
 }
 
-/// The permission is the leader's to give, for the term it leads in.
+/// Only the leader can grant the permission, and only for its own term.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_but_the_leader_opens_the_lease() {
     let cluster = Cluster::found(3, Tuning::fast()).await;
@@ -396,15 +397,15 @@ async fn nobody_but_the_leader_opens_the_lease() {
     let (voter, forger) = (others[0], others[1]);
     let term = cluster.term();
     let allow = |vote: Vote| Message::Allow { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
-    // In the leader's name, from another server.
+    // Another server sends it in the leader's name.
     let forged = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Transfer, allow(Vote::new_committed(term, leader))).await;
     assert!(matches!(forged, Err(PeerError::Refused(_))), "{forged:?}");
-    // In its own name, although the voter follows another.
+    // Another server sends it in its own name, although the voter follows the real leader.
     for vote in [Vote::new_committed(term + 1, forger), Vote::new_committed(term, forger)] {
         let own = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Transfer, allow(vote)).await.unwrap();
         assert!(!super::super::transfer::Consent::decode(&own).unwrap().agreed);
     }
-    // And without a permission the lease holds, whatever the term.
+    // Without a permission, the lease holds against any term.
     let last = None;
     let request = openraft::raft::VoteRequest::new(Vote::new(term + 7, forger), last);
     let body = super::super::network::Request::encode_vote(voter, &request);
@@ -414,14 +415,14 @@ async fn nobody_but_the_leader_opens_the_lease() {
     cluster.stop().await;
 }
 
-/// A server that misses its leader alone must not depose it: neither cut off, nor when it comes back.
+/// A server that alone has lost the leader must not depose it, either while partitioned or when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
     let cluster = Cluster::found(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
     let (term, node) = (cluster.term(), cluster.node(leader));
-    // One way first: it hears nobody, and everybody hears it.
+    // A one-way partition: the server hears no one, but everyone hears it.
     for peer in (1..=3).filter(|id| *id != away) {
         cluster.network.cut(peer, away);
     }
@@ -437,7 +438,7 @@ async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
     cluster.stop().await;
 }
 
-/// The others hear the leader and say so when they are asked.
+/// The other servers still hear the leader, so they refuse the pre-vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
     let (on, to, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -447,7 +448,7 @@ async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
     let cluster = Cluster::over(3, Tuning::fast(), lossy).await;
     let (leader, term) = (cluster.leader().await, cluster.term());
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
-    // All logs are alike, so that a log that is behind cannot be what the others object to.
+    // Make all logs equal, so that a short log cannot be the reason for the refusal.
     cluster.converged().await;
     to.store((1..=3).find(|id| *id != leader).unwrap(), Ordering::Relaxed);
     on.store(true, Ordering::Relaxed);
@@ -459,7 +460,8 @@ async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
     cluster.stop().await;
 }
 
-/// The answers of the others are lost, the leader's messages are not: without a step-down nobody could commit anything.
+/// The followers' responses are lost but the leader's messages are not. Without a step-down, nothing could be
+/// committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_heard_but_does_not_hear_steps_down() {
     let cluster = Cluster::found(3, Tuning::fast()).await;
@@ -477,7 +479,8 @@ async fn a_leader_that_is_heard_but_does_not_hear_steps_down() {
     cluster.stop().await;
 }
 
-/// Appends arrive, and while the switch is on their answers are lost. Nor do voters say what they hold, which would pass for one.
+/// Delivers appends but drops their responses while the flag is set. It also hides the voters' log positions, which
+/// would stand in for a response.
 #[derive(Debug)]
 struct Deaf(Arc<dyn PeerTransport>, Arc<AtomicBool>);
 
@@ -496,7 +499,7 @@ impl PeerTransport for Deaf {
     }
 }
 
-/// It has no last word of a quorum that could grow old.
+/// Such a leader has no quorum confirmation that could expire.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_has_never_heard_an_answer_steps_down_too() {
     let lost = Arc::new(AtomicBool::new(false));
@@ -542,7 +545,7 @@ impl super::super::runtime::Hooks for Seeded {
     fn spawned(&self, _: tokio::task::AbortHandle) {}
 }
 
-/// Calls to a server that is gone never end, as with a host that lost its power.
+/// Calls to the dead server never complete, as with a host that has lost power.
 #[derive(Debug)]
 struct Silent(Arc<dyn PeerTransport>, Arc<AtomicU64>);
 
@@ -555,7 +558,7 @@ impl PeerTransport for Silent {
     }
 }
 
-/// Under a virtual clock: who leads after the leader's death and has written, in which term and after how long.
+/// Kills the leader under a virtual clock. Returns the next leader, its term and the time until its first write.
 async fn death_under_a_virtual_clock(seed: u64) -> (u64, u64, Duration) {
     let gone = Arc::new(AtomicU64::new(0));
     let hooks = Arc::new(Seeded(Mutex::new(seed)));

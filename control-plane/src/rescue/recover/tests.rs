@@ -1,4 +1,5 @@
-//! Three servers with the real state on real directories; two are destroyed, the third is recovered.
+//! Recovery tests: three servers run the real state machine on real directories, two are lost and the third is
+//! recovered.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use crate::identity::{Identity, ServerNames};
 use crate::raft::{MemoryNetwork, RaftConfig, RaftNode, Role, Tuning};
 use crate::store::Store;
 
-/// Says of every server what the test wants.
+/// A fake probe for which only the listed servers are reachable.
 struct Answers(Vec<u64>);
 
 impl Reach for Answers {
@@ -81,18 +82,18 @@ async fn a_survivor_goes_on_alone_with_all_it_held_and_the_dead_cannot_come_back
     for _ in 0..20 {
         tokens.push(token(&servers[&leader].store).await);
     }
-    // Server 1 listens elsewhere than others reach it, as founders do, and says so.
+    // Like a typical first server, server 1 registers an address that differs from its listen address.
     let says = ServerFacts { name: "s1".into(), address: "reached:1".into(), api: "reached:2".into(), version: "1".into(), level: LEVEL };
     let admitted = servers[&leader].store.propose(Command::AdmitServer { token: None, server: says, key_fingerprint: vec![1; 32] }).await;
     assert!(matches!(admitted.unwrap(), Applied::Done { .. }));
     let at = |id: u64| if id == 1 { "reached:1".to_owned() } else { format!("s{id}:1") };
-    // A follower survives: what was acknowledged must have come to it, as to any quorum of two it was part of.
+    // A follower survives. Wait until it has all acknowledged writes, as it would as part of any quorum of two.
     let survivor = *dirs.keys().find(|id| **id != leader).unwrap();
     let last = *servers[&leader].raft.applied().borrow();
     servers[&survivor].raft.wait_applied(last).await.unwrap();
     std::fs::copy(dirs[&leader].join("root.key"), dirs[&survivor].join("root.key")).unwrap();
 
-    // While it runs, nothing can be recovered.
+    // Recovery is impossible while the server is running.
     assert!(matches!(inspect(&dirs[&survivor]), Err(RecoverError::Open { .. })));
     for id in [1, 2, 3] {
         network.disconnect(id);
@@ -106,7 +107,7 @@ async fn a_survivor_goes_on_alone_with_all_it_held_and_the_dead_cannot_come_back
     assert_eq!((found.found.node_id, found.addr()), (survivor, Some(at(survivor).as_str())));
     let members: BTreeMap<u64, String> = dirs.keys().map(|id| (*id, at(*id))).collect();
     assert_eq!(found.found.members, members, "asked at another address, who is there seems lost");
-    // Not while a majority is there: one other server is enough, with this one.
+    // Recovery is refused while a majority is reachable, which takes only one other server.
     for reachable in [vec![old[0]], vec![old[1]], old.clone()] {
         let refused = refuse_reachable_majority(&found.found, &Answers(reachable.clone())).await.unwrap_err();
         assert!(refused.to_string().contains("start this server instead"), "{refused}");
@@ -120,7 +121,7 @@ async fn a_survivor_goes_on_alone_with_all_it_held_and_the_dead_cannot_come_back
     let recovered = found.write(&key, "new:1", &env).unwrap();
     assert!(recovered.aside.join("raft.redb").exists(), "the old store is kept");
 
-    // It leads alone, under its new id, with everything.
+    // The survivor leads alone under its new id, with all its data.
     let (network, id) = (MemoryNetwork::new(), recovered.beginning.server);
     assert!(id > held + lineage::GAP - 1);
     let alone = server(&dirs[&survivor], id, &network).await;
@@ -134,7 +135,7 @@ async fn a_survivor_goes_on_alone_with_all_it_held_and_the_dead_cannot_come_back
     let again = Identity::found(&dirs[&survivor], &alone.store, &names).await.unwrap();
     assert_eq!(again.ca_der(), identity.ca_der());
 
-    // A server of before comes back with its old store: neither takes the other for one of its own.
+    // A former server returns with its old store. Neither treats the other as a member.
     let ghost = server(&dirs[&old[0]], old[0], &network).await;
     let term = alone.raft.status().term;
     token(&alone.store).await;
@@ -143,7 +144,7 @@ async fn a_survivor_goes_on_alone_with_all_it_held_and_the_dead_cannot_come_back
     assert!(!ghost.store.state().tokens.keys().eq(alone.store.state().tokens.keys()));
     ghost.raft.shutdown().await;
 
-    // New servers join: learner first.
+    // A new server joins, first as a learner.
     let fresh = temp.path().join("fresh");
     std::fs::create_dir(&fresh).unwrap();
     let joined = *alone.raft.applied().borrow() + 1;
@@ -183,7 +184,7 @@ async fn a_majority_of_five_is_three_and_a_joint_one_needs_both_sets() {
     assert!(matches!(ask(found(vec![[1].into()]), vec![]).await, Err(RecoverError::Alone)));
 }
 
-/// It had last heard of three with a vote, and of two that had just joined.
+/// The survivor last knew of three voters and two newly joined learners.
 #[tokio::test]
 async fn those_that_may_have_got_a_vote_while_it_was_away_are_asked_too() {
     let found = Salvaged {

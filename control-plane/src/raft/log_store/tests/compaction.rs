@@ -1,4 +1,4 @@
-//! Compaction under load, a full disk, and files that lost their content.
+//! Tests of compaction under load, full disks and truncated files.
 
 use super::*;
 
@@ -10,8 +10,8 @@ fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |n| n.parse().unwrap())
 }
 
-/// Space of purged entries is given back while writes go on, on a real disk.
-/// `OPTIMUS_COMPACTION_ENTRIES=200000 OPTIMUS_COMPACTION_SIZE=256` measures a large log.
+/// On a real disk, the space of purged entries is freed while writes continue. Set `OPTIMUS_COMPACTION_ENTRIES=200000
+/// OPTIMUS_COMPACTION_SIZE=256` to measure a large log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_purge_gives_disk_space_back_while_writes_go_on() {
     let (count, length) = (setting("OPTIMUS_COMPACTION_ENTRIES", 400), setting("OPTIMUS_COMPACTION_SIZE", 100_000) as usize);
@@ -110,7 +110,7 @@ async fn a_full_disk_says_what_to_do_and_opens_again_with_all_that_was_acknowled
     for part in ["no space left on the disk", tables::FILE, "free at least 256 MiB", "start this server again"] {
         assert!(refused.contains(part) && o.fatal.get().unwrap().contains(part), "{part:?} is not in {refused:?}");
     }
-    // The process ends, and is started again before and after there is space.
+    // The process exits and is restarted, both before and after space is freed.
     drop(o);
     for how in [Crash::KeepAll, Crash::LoseAll] {
         let again = disk.fork();
@@ -131,7 +131,7 @@ async fn a_file_that_lost_its_content_is_not_taken_for_a_new_one() {
         let Err(e) = open_with(&copy, IoMode::Inline).await else { panic!("{left} bytes were accepted") };
         assert!(e.to_string().contains("raft.redb"), "{e}");
     }
-    // A valid database with nothing of ours in it.
+    // A valid database without the log's tables.
     let empty = MemDisk::new();
     redb::Builder::new()
         .create_with_backend(optimus_host::disk::RedbFile::new(empty.open(tables::FILE).unwrap()))
@@ -142,7 +142,8 @@ async fn a_file_that_lost_its_content_is_not_taken_for_a_new_one() {
     assert!(e.to_string().contains("raft.redb") && e.to_string().contains("replace this server"), "{e}");
 }
 
-/// Whatever changes behind the copy, at whatever moment, the new file ends up the same as the old one would.
+/// Whatever changes during the copy, and whenever it does, the new file ends up with the same contents as the old one
+/// would.
 #[tokio::test]
 async fn a_log_that_is_cut_purged_and_written_during_a_compaction_stays_the_same() {
     let mut underway = 0;
@@ -164,7 +165,7 @@ async fn a_log_that_is_cut_purged_and_written_during_a_compaction_stays_the_same
                     o.store.blocking_append((20..40).map(|i| entry(2, i, 100))).await.unwrap();
                 }
                 1 => o.store.purge(id(1, 60)).await.unwrap(),
-                // Both in one group, so that the log is longer than what was copied when the copy goes on.
+                // Queue both in one group, so that the log extends past the copied range when the copy resumes.
                 3 => {
                     let ((cut, cut_done), (append, append_done)) = (oneshot::channel(), oneshot::channel());
                     o.store.queue.send(Op::Truncate(20, cut)).await.unwrap();

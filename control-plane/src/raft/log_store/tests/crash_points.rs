@@ -1,8 +1,8 @@
-//! The power goes off after every single write of a script.
+//! Crash-consistency tests: simulates a power loss after every single write of a random script.
 
 use super::*;
 
-/// What must be on disk.
+/// The expected contents of the disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     vote: Option<Vote>,
@@ -25,7 +25,7 @@ fn reopened(disk: &MemDisk) -> Model {
 struct Script {
     random: u64,
     model: Model,
-    /// A snapshot beyond the log was installed: what it covers is to be purged next, as openraft does.
+    /// A snapshot beyond the log was installed, so the next step purges what it covers, as openraft does.
     installed: Option<LogId>,
 }
 
@@ -65,7 +65,7 @@ impl Script {
                 self.model.log.extend(entries.into_iter().map(|e| (e.log_id.index, e)));
             }
             7 if !self.model.log.is_empty() => {
-                // What a snapshot covers is committed and never truncated.
+                // Entries covered by a snapshot are committed and never truncated.
                 let first = self.model.log.first_key_value().unwrap().0.max(&self.model.snapshot.map_or(0, |s| s + 1)).to_owned();
                 let last = *self.model.log.last_key_value().unwrap().0;
                 if first <= last {
@@ -90,7 +90,7 @@ impl Script {
                 }
             }
             10 | 11 => {
-                // A snapshot of the leader arrives in parts; now and then the leader goes away in the middle.
+                // A snapshot arrives from the leader in chunks. Sometimes the leader stops halfway.
                 let index = self.last().map_or(0, |l| l.index) + self.roll(3);
                 let covered = self.last().filter(|l| l.index == index).unwrap_or_else(|| id(self.term(), index));
                 let meta = SnapshotMeta { last_log_id: Some(covered), last_membership: Default::default(), snapshot_id: "r".to_owned() };
@@ -111,7 +111,7 @@ impl Script {
     }
 }
 
-/// Sends a snapshot in parts of a thousand bytes, `most` of them. Returns whether it is whole.
+/// Sends at most `max_chunks` chunks of 1000 bytes of a snapshot. Returns whether it is complete.
 fn receive(receiver: &Receiver, meta: &SnapshotMeta, content: &[u8], most: usize) -> bool {
     let mut bytes = crate::raft::snapshots::seal_head(meta, content);
     bytes.extend_from_slice(content);
@@ -124,15 +124,15 @@ fn receive(receiver: &Receiver, meta: &SnapshotMeta, content: &[u8], most: usize
     })
 }
 
-/// Runs a script once, then visits the disk after each single write and sync, cuts the power there in several ways,
-/// reopens and compares with the model: every acknowledged step is there, the step under way is there whole or not at all.
+/// Runs a script once. Then, after each write and sync, simulates several kinds of power loss, reopens the store and
+/// compares it with the model. Every acknowledged step must be present, and the step in progress must be atomic.
 async fn every_crash_point(seed: u64, steps: usize) -> usize {
     let disk = MemDisk::recording();
     let (snapshots, _) = SnapshotStore::open(Arc::new(disk.clone())).unwrap();
     let receiver = Receiver::new(Arc::new(disk.clone()), Fatal::new(), IoMode::Inline);
     let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(20_000)).await.unwrap();
     let mut script = Script { random: seed, model: Model::default(), installed: None };
-    // Length of the journal when the model was acknowledged.
+    // Each model, with the length of the disk's change journal when it was acknowledged.
     let mut acknowledged = vec![(disk.journal().len(), script.model.clone())];
     for _ in 0..steps {
         script.step(&mut o, &snapshots, &receiver).await;
@@ -167,7 +167,7 @@ async fn every_crash_point(seed: u64, steps: usize) -> usize {
             crashed.crash(how);
             let found = reopened(&crashed);
             assert!(allowed.contains(&&found), "seed {seed}, change {at} ({change:?}), {how:?}: found {found:?}, allowed {allowed:?}");
-            // What a start has made of it stays, also when the power goes off again.
+            // The recovered state must survive a second power loss.
             crashed.crash(Crash::LoseAll);
             assert_eq!(reopened(&crashed), found, "seed {seed}, change {at} ({change:?}), {how:?}: the second start");
             points += 1;
@@ -176,7 +176,7 @@ async fn every_crash_point(seed: u64, steps: usize) -> usize {
     points
 }
 
-/// `OPTIMUS_CRASH_SEEDS=<n>` visits more scripts.
+/// Set `OPTIMUS_CRASH_SEEDS=<n>` to run more scripts.
 #[tokio::test]
 async fn every_crash_point_of_a_script_keeps_what_was_acknowledged() {
     let seeds: u64 = std::env::var("OPTIMUS_CRASH_SEEDS").map_or(3, |n| n.parse().unwrap());
@@ -188,14 +188,14 @@ async fn every_crash_point_of_a_script_keeps_what_was_acknowledged() {
     assert!(points > 1000 * seeds as usize, "only {points} crash points");
 }
 
-/// The harness itself is checked: a store that acknowledges before its flush must be caught.
+/// Tests the harness itself: it must catch a store that acknowledges before its flush.
 #[tokio::test]
 async fn the_crash_points_would_catch_an_early_acknowledgement() {
     let disk = MemDisk::recording();
     let mut o = open(&disk).await;
     o.store.blocking_append([entry(1, 0, 10)]).await.unwrap();
     let journal = disk.journal();
-    // The disk as it was before the last flush of the append: an acknowledgement there would be a lie.
+    // The disk just before the append's last flush, where an acknowledgement would be premature.
     let flush = journal.iter().rposition(|c| matches!(c, Change::SyncData { .. })).unwrap();
     let early = MemDisk::new();
     journal[..flush].iter().for_each(|c| early.redo(c));

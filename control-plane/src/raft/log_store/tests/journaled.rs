@@ -1,10 +1,10 @@
-//! The journal on its own: what a start takes from it, and what it refuses.
+//! Tests of the journal: the records that startup replays and the damage that it refuses.
 
 use super::*;
 use crate::raft::log_store::journal::{BYTES_INLINE, JOURNAL};
 
-/// A store that was killed with `count` small entries and a vote in its journal alone, and where in the file each
-/// record ends.
+/// Returns the disk of a store that was killed with a vote and `count` small entries only in its journal, and each
+/// record's end offset.
 async fn killed(count: u64) -> (MemDisk, Vec<u64>) {
     let disk = MemDisk::recording();
     let mut o = open(&disk).await;
@@ -60,7 +60,7 @@ async fn damage_in_the_middle_is_refused_by_file_and_record() {
     }
 }
 
-/// The last record can be damaged without a later one to tell; the witness does.
+/// No later record can reveal damage to the last one, but the witness does.
 #[tokio::test]
 async fn damage_of_the_last_record_is_refused_and_its_tear_is_not() {
     let (disk, ends) = killed(5).await;
@@ -69,7 +69,7 @@ async fn damage_of_the_last_record_is_refused_and_its_tear_is_not() {
     let said = refusal(&copy).await;
     assert!(said.contains("was flushed: the last vote or entries are lost"), "{said}");
 
-    // A write that the power cut tore was never acknowledged: the witness does not know of it.
+    // A torn write was never acknowledged, so the witness has no record of it.
     let disk = MemDisk::new();
     let mut o = open(&disk).await;
     for index in 0..5 {
@@ -91,7 +91,7 @@ async fn a_journal_that_is_gone_or_cut_or_anothers_is_refused() {
     let copy = disk.fork();
     copy.remove(JOURNAL).unwrap();
     assert!(refusal(&copy).await.contains("the last vote or entries are lost"));
-    // A recovery may have nothing better, and tells how much that is.
+    // Recovery may have nothing better, so it opens the store and reports how many commits are lost.
     let lost = |disk: &MemDisk| tables::Offline::open(disk).unwrap().lost;
     assert_eq!((lost(&disk.fork()), lost(&copy)), (0, 6));
 
@@ -111,7 +111,8 @@ async fn a_journal_that_is_gone_or_cut_or_anothers_is_refused() {
     assert!(refusal(&copy).await.contains("raft.redb is missing"));
 }
 
-/// The last record of a lap is followed by an older one; a truncation begins a new lap. Neither brings anything back.
+/// After the journal restarts, for example on a truncation, older records follow the newest one. They must never be
+/// replayed.
 #[tokio::test]
 async fn older_records_never_return() {
     for how in [Crash::LoseAll, Crash::KeepAll] {
@@ -134,7 +135,8 @@ async fn older_records_never_return() {
     }
 }
 
-/// Many laps, with entries of all sizes, larger than the journal too; every read on the way is right.
+/// Restarts the journal many times with entries of all sizes, some larger than the journal, and checks reads along the
+/// way.
 #[tokio::test]
 async fn laps_lose_nothing() {
     for io in [IoMode::Inline, IoMode::Threads] {
@@ -159,7 +161,7 @@ async fn laps_lose_nothing() {
     }
 }
 
-/// Most entries are purged before the journal is full: they are written once.
+/// Most entries are purged before the journal fills up, so they are written only once.
 #[tokio::test]
 async fn what_is_purged_before_the_journal_is_full_never_comes_to_the_database() {
     let disk = MemDisk::new();
@@ -180,7 +182,7 @@ async fn what_is_purged_before_the_journal_is_full_never_comes_to_the_database()
     again.handle.stop().await;
 }
 
-/// An older version of optimus knows of no journal, so a clean stop leaves nothing in it alone.
+/// Older versions of Optimus do not read the journal, so a clean stop moves everything to the database.
 #[tokio::test]
 async fn after_a_clean_stop_the_database_has_everything() {
     let (disk, ends) = killed(5).await;
@@ -194,7 +196,7 @@ async fn after_a_clean_stop_the_database_has_everything() {
     assert_eq!(o.store.read_vote().await.unwrap(), Some(Vote::new(1, NODE)));
 }
 
-/// A client can store what looks like a record, but not with the right salt.
+/// A client can store bytes that look like a record, but not with the right salt.
 #[tokio::test]
 async fn a_record_inside_an_entry_is_not_taken_for_one() {
     let (other, ends) = killed(3).await;
